@@ -62,7 +62,7 @@ def test_only_writes_of_an_enforced_type_wait():
     assert gate(inf) is None
 
 
-def test_a_request_costs_what_it_writes():
+def test_a_request_costs_one_token_per_update():
     for request, tokens in (
         (EMIT.fields, 1),
         ({"op": "load", "pairs": ["a", 1, "b", 2, "c", 3]}, 3),
@@ -73,7 +73,7 @@ def test_a_request_costs_what_it_writes():
         assert OPERATIONS[request["op"]].cost(request) == tokens, request
 
 
-def test_as_many_requests_pass_as_the_limit_allows_in_the_order_in_which_they_came():
+def test_requests_pass_at_the_allowed_rate_in_order_of_arrival():
     """After a quiet time there may be a small burst."""
     bucket = gate(10)
     turns = [Turn(bucket, EMIT, at(n / 100)) for n in range(1000)]
@@ -104,7 +104,7 @@ def test_the_request_after_a_large_one_waits_for_its_cost_unless_that_was_given_
 )
 def test_a_caller_gets_an_error_before_its_own_time_limit_if_it_has_one(hold_ms, ends_s):
     bucket = gate(1)
-    earlier = [Turn(bucket, EMIT, at(0)) for _ in range(50)]
+    _earlier = [Turn(bucket, EMIT, at(0)) for _ in range(50)]
     turn, *patient = (
         Turn(bucket, Request({**EMIT.fields, "hold_ms": ms}), at(0))
         for ms in (hold_ms, None, "5", True, 1.5)
@@ -114,7 +114,6 @@ def test_a_caller_gets_an_error_before_its_own_time_limit_if_it_has_one(hold_ms,
     with pytest.raises(TimedOut, match=words):
         turn.wait_s(at(ends_s))
     assert all(each.wait_s(at(40)) > 0 for each in patient)
-    assert earlier
 
 
 def test_status_shows_the_rates_and_a_node_with_waiting_requests_asks_for_a_higher_one():

@@ -16,29 +16,45 @@ from scuttled.replica.change import BYTES, TEXT
 from scuttled.units import format_bytes
 
 
-def load(node, *pairs, mode="set", **fields):
-    """Load pairs. Returns how many were set, left as they were, and expired."""
-    fields = {"kind": "text", "pairs": list(pairs), "mode": mode, **fields}
-    return tuple(NodeCaller(node).ok("load", **fields).values())
+class Caller(NodeCaller):
+    def load(self, *pairs, model="m", kind="text", **fields):
+        return self.ok("load", model=model, kind=kind, pairs=list(pairs), **fields)
+
+    def held(self):
+        """All keys of all models of users, with their values."""
+        models = {model.name: model for model in self.node.user_models()}
+        return {name: dict(model) for name, model in models.items() if isinstance(model, Map)}
+
+    def counts(self, *pairs, **fields):
+        """Load pairs into the default model. Returns how many were set, left, and expired."""
+        return tuple(self.load(*pairs, model="default", **fields).values())
 
 
-def test_missing_sets_only_keys_that_are_absent_and_set_writes_every_key():
-    node = a_node(1)
-    model = default(node)
+@pytest.fixture
+def caller():
+    return Caller()
+
+
+@pytest.fixture
+def model(caller):
+    return default(caller.node)
+
+
+def test_missing_sets_only_keys_that_are_absent_and_set_writes_every_key(caller, model):
     put(model, "there")
     put(model, "gone")
     model.discard("gone", WALL)
     model.put("over", TEXT, b"", WALL - 10, ttl_ms=5)
     pairs = ["there", b"x", "gone", b"x", "over", b"x", "new", b"x"]
-    assert load(node, *pairs, mode="missing") == (3, 1, 0)
+    assert caller.counts(*pairs, mode="missing") == (3, 1, 0)
     assert model.find("there", WALL).payload == b"v"
     end = model.log.end
     for _ in range(2):  # also if they are the same
-        assert load(node, *pairs) == (4, 0, 0)
+        assert caller.counts(*pairs) == (4, 0, 0)
     assert model.log.end == end + 8
 
 
-def test_merge_compares_value_kind_and_expiry():
+def test_merge_compares_value_kind_and_expiry(caller, model):
     for value, kind, expires_ms, counts in (
         (b"1", "text", WALL + 9, (0, 1, 0)),
         (b"2", "text", WALL + 9, (1, 0, 0)),
@@ -46,28 +62,22 @@ def test_merge_compares_value_kind_and_expiry():
         (b"1", "text", WALL + 5, (1, 0, 0)),
         (b"1", "text", 0, (1, 0, 0)),
     ):
-        node = a_node(1)
-        model = default(node)
         model.put("k", TEXT, b"1", WALL, ttl_ms=9)
-        assert load(node, "k", value, mode="merge", kind=kind, expires_ms=[expires_ms]) == counts
+        assert caller.counts("k", value, mode="merge", kind=kind, expires_ms=[expires_ms]) == counts
 
 
-def test_a_key_expires_at_its_own_time_never_or_by_the_models_ttl():
-    node = a_node(1)
-    model = default(node)
+def test_a_key_expires_at_its_own_time_never_or_by_the_models_ttl(caller, model):
     model.set_options(WALL, ttl_ms=100)
     pairs = ["at", b"", "never", b"", "model's", b"", "last", b""]
     times = [WALL + 7, 0, None, EXPIRES_MS_MAX]
-    assert load(node, *pairs, expires_ms=times) == (4, 0, 0)
+    assert caller.counts(*pairs, expires_ms=times) == (4, 0, 0)
     slots = [model.find(key, WALL) for key in pairs[::2]]
     assert [slot.expires_ms for slot in slots] == [WALL + 7, 0, WALL + 100, EXPIRES_MS_MAX]
 
 
-def test_text_that_is_not_utf_8_is_kept_as_bytes():
-    node = a_node(1)
-    model = default(node)
-    assert load(node, "k", b"\xff", mode="merge") == (1, 0, 0)
-    assert load(node, "k", b"\xff", mode="merge", kind="bytes") == (0, 1, 0)
+def test_text_that_is_not_utf_8_is_kept_as_bytes(caller, model):
+    assert caller.counts("k", b"\xff", mode="merge") == (1, 0, 0)
+    assert caller.counts("k", b"\xff", mode="merge", kind="bytes") == (0, 1, 0)
     assert model.find("k", WALL).kind == BYTES
 
 
@@ -91,21 +101,6 @@ def test_an_invalid_load_is_refused_and_writes_nothing(caller, fields, error, wo
 
 
 # -- bulks
-
-
-class Caller(NodeCaller):
-    def load(self, *pairs, model="m", **fields):
-        return self.ok("load", model=model, kind="text", pairs=list(pairs), **fields)
-
-    def held(self):
-        """All keys of all models of users, with their values."""
-        models = {model.name: model for model in self.node.user_models()}
-        return {name: dict(model) for name, model in models.items() if isinstance(model, Map)}
-
-
-@pytest.fixture
-def caller():
-    return Caller()
 
 
 def test_requests_with_more_take_effect_with_the_last_load(caller):
@@ -169,7 +164,7 @@ def test_a_bulk_that_does_not_grow_fits_on_a_full_node(caller):
     assert caller.held()["m"].keys() == {"a", "d", "e"}
 
 
-def test_a_bulk_is_for_maps_of_users(caller):
+def test_a_bulk_loads_only_into_maps_of_users(caller):
     caller.ask("model_create", model="s", type="set")
     for model, words in {"s": "is a set, not a map", "_members": "is read-only"}.items():
         with pytest.raises(Refused, match=words):
@@ -194,7 +189,7 @@ def test_a_bulk_with_a_request_that_fails_writes_nothing(caller, created, operat
     assert caller.node.models.keys() == {"default", "_members"}
 
 
-def test_a_bulk_does_not_make_more_models_than_there_can_be(caller, monkeypatch):
+def test_a_bulk_that_would_create_too_many_models_writes_nothing(caller, monkeypatch):
     monkeypatch.setattr(bulk_load, "MODELS_MAX", 4)
     for name in "abc":
         caller.load("k", b"v", model=name, more=True)

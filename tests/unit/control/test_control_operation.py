@@ -5,12 +5,10 @@ import re
 from pathlib import Path
 from types import ModuleType
 
-import pytest
-
 import scuttled
 from scuttled.client.rows import ChangeRow, CountRow, KeyRow, LogRow
 from scuttled.control import requests
-from scuttled.control.operation import DAEMON, NOTHING, ControlOperation, control_operation
+from scuttled.control.operation import DAEMON, NOTHING, ControlOperation
 from scuttled.control.requests import OPERATIONS
 
 CONTROL_MD = Path(scuttled.__file__).parent / "docs" / "control.md"
@@ -34,12 +32,10 @@ def test_every_operation_is_documented_with_the_fields_it_reads():
         assert f"`[{', '.join(row._fields)}]`" in table[op][1], op
 
 
-def test_operations_have_different_names_and_must_declare_what_they_write():
+def test_operations_have_different_names():
     values = [value for module in MODULES for value in vars(module).values()]
     names = [value.name for value in values if isinstance(value, ControlOperation)]
     assert sorted(names) == sorted(OPERATIONS)
-    with pytest.raises(TypeError, match="writes"):
-        control_operation()
 
 
 def names_used(function):

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.nodes import MemoryDisk
-from support.scenes import NOW, WALL, a_node, default, node_id, put, save, write
+from support.scenes import NOW, WALL, a_node, default, node_id, put, save, values, write
 from support.scenes import sync as sync_models
 
 from scuttled.client.watching import WatchPosition, clocks_text, split_cursor
@@ -123,102 +123,99 @@ def take_over(node, *updates):
 FORGOTTEN = ("reset", "model default was reset, or has forgotten deletions")
 
 
-def test_updates_are_sent_once_saved_and_not_again_after_a_kill():
+@pytest.fixture
+def stored():
+    return Stored()
+
+
+def test_updates_are_sent_once_saved_and_not_again_after_a_kill(stored):
     """A peer's update wakes watches before it is on disk. Only one that is not durable sends it."""
-    at = Stored()
-    hasty = Watch(at.node, "", [], snapshot=False, after="")
+    hasty = Watch(stored.node, "", [], snapshot=False, after="")
     hasty.part(NOW)
-    at.write("saved")
+    stored.write("saved")
     update = write(a_node(2), "k")
-    receive(at.node, update)
-    assert [short(row) for row in hasty.part(NOW).rows] == [
-        ("set", "saved", "v"),
-        ("set", "k", "v"),
-    ]
-    assert at.reader.read() == [("set", "saved", "v")]
-    at.restart()
-    assert at.reader.move(at.node) == []
-    receive(at.node, update)
-    at.save()
-    assert at.reader.read() == [("set", "k", "v")]
+    receive(stored.node, update)
+    assert list(map(short, hasty.part(NOW).rows)) == [("set", "saved", "v"), ("set", "k", "v")]
+    assert stored.reader.read() == [("set", "saved", "v")]
+    stored.restart()
+    assert stored.reader.move(stored.node) == []
+    receive(stored.node, update)
+    stored.save()
+    assert stored.reader.read() == [("set", "k", "v")]
 
 
-def test_a_place_in_the_log_is_never_used_for_another_update():
+def test_a_place_in_the_log_is_never_used_for_another_update(stored):
     """The last entries were collected, so the others do not show how long the log was."""
-    at = Stored()
-    at.write("kept", "gone")
-    at.model.discard("gone", WALL)
-    at.save()
-    assert at.reader.read() == [("set", "kept", "v"), ("del", "gone")]
-    collect(at.model)
-    at.save()
-    at.restart()
-    at.write("news")
-    assert at.reader.move(at.node) == [("set", "news", "v")]
+    stored.write("kept", "gone")
+    stored.model.discard("gone", WALL)
+    stored.save()
+    assert stored.reader.read() == [("set", "kept", "v"), ("del", "gone")]
+    collect(stored.model)
+    stored.save()
+    stored.restart()
+    stored.write("news")
+    assert stored.reader.move(stored.node) == [("set", "news", "v")]
 
 
 @pytest.mark.parametrize("how", ["forgotten", "reset"])
-def test_a_loss_of_deletions_before_a_restart_gives_a_reset(how):
-    at = Stored()
-    at.write("gone", "kept")
-    at.reader.read()
+def test_a_loss_of_deletions_before_a_restart_gives_a_reset(stored, how):
+    stored.write("gone", "kept")
+    stored.reader.read()
     if how == "forgotten":
-        at.model.discard("gone", WALL)
-        at.save()
-        collect(at.model, alone=True)
+        stored.model.discard("gone", WALL)
+        stored.save()
+        collect(stored.model, alone=True)
     else:
-        take_over(at.node, write(a_node(2), "kept"))
-        assert at.reader.read() == []  # not on disk yet
-    at.save()
-    at.restart()
-    assert at.reader.move(at.node) == [FORGOTTEN, ("set", "kept", "v"), ("live",)]
+        take_over(stored.node, write(a_node(2), "kept"))
+        assert stored.reader.read() == []  # not on disk yet
+    stored.save()
+    stored.restart()
+    assert stored.reader.move(stored.node) == [FORGOTTEN, ("set", "kept", "v"), ("live",)]
 
 
-def test_an_expiry_is_sent_once_before_or_after_a_restart():
-    at = Stored()
+def test_an_expiry_is_sent_once_before_or_after_a_restart(stored):
     for key, ttl_ms in (("soon", 10), ("late", 1000)):
-        at.model.put(key, TEXT, b"v", WALL, ttl_ms=ttl_ms)
-    at.save()
-    at.reader.read()
-    assert at.reader.read(at.expire(20)) == [("expire", "soon")]
-    at.restart()
-    assert at.reader.move(at.node, at.expire(20)) == []
-    assert at.model.count == 1
-    at.restart()
+        stored.model.put(key, TEXT, b"v", WALL, ttl_ms=ttl_ms)
+    stored.save()
+    stored.reader.read()
+    assert stored.reader.read(stored.expire(20)) == [("expire", "soon")]
+    stored.restart()
+    assert stored.reader.move(stored.node, stored.expire(20)) == []
+    assert stored.model.count == 1
+    stored.restart()
     later = Instant(0.0, WALL + 2000)
-    assert at.reader.move(at.node, later) == [], "it is sent once it is on disk"
-    assert at.reader.read(at.expire(2000)) == [("expire", "late")]
+    assert stored.reader.move(stored.node, later) == [], "it is sent once it is on disk"
+    assert stored.reader.read(stored.expire(2000)) == [("expire", "late")]
 
 
-def test_a_state_of_an_older_version_without_marks_is_read():
-    at = Stored()
-    at.write("k")
-    at.disk._tables["default"].marks = Marks()
-    at.restart()
-    assert at.model.log.storage.on_disk.marks == Marks()
-    at.reader.position = WatchPosition(f"{'ab' * 8}:default=1")
-    assert [row[0] for row in at.reader.move(at.node)] == ["reset", "set", "live"]
+def test_a_state_of_an_older_version_without_marks_is_read(stored):
+    stored.write("k")
+    stored.disk._tables["default"].marks = Marks()
+    stored.restart()
+    assert stored.model.log.storage.on_disk.marks == Marks()
+    stored.reader.position = WatchPosition(f"{'ab' * 8}:default=1")
+    assert [row[0] for row in stored.reader.move(stored.node)] == ["reset", "set", "live"]
 
 
-def test_after_a_power_cut_the_clock_decides_what_is_sent():
-    at, other = Stored(), a_node(2)
-    sync(at.node, other)
-    at.save()
-    write(at.node, "k")
-    old = deepcopy(at.disk._tables)
-    at.save()
-    assert at.reader.read() == [("set", "k", "v")]
-    sync(at.node, other)
-    at.disk._tables = old  # the last transaction is lost, as the node suspects
-    at.disk.life += 1
-    at.restart()
-    at.save()
-    at.reader.watch(at.node)
-    sync(at.node, other)
-    at.save()
-    assert at.reader.read() == []
-    at.write("news")
-    assert at.reader.read() == [("set", "news", "v")]
+def test_after_a_power_cut_the_clock_decides_what_is_sent(stored):
+    other = a_node(2)
+    sync(stored.node, other)
+    stored.save()
+    write(stored.node, "k")
+    old = deepcopy(stored.disk._tables)
+    stored.save()
+    assert stored.reader.read() == [("set", "k", "v")]
+    sync(stored.node, other)
+    stored.disk._tables = old  # the last transaction is lost, as the node suspects
+    stored.disk.life += 1
+    stored.restart()
+    stored.save()
+    stored.reader.watch(stored.node)
+    sync(stored.node, other)
+    stored.save()
+    assert stored.reader.read() == []
+    stored.write("news")
+    assert stored.reader.read() == [("set", "news", "v")]
 
 
 # --- another node --------------------------------------------------------------------------------
@@ -327,7 +324,7 @@ def test_a_node_that_never_catches_up_gives_a_reset_after_a_while(pair):
 
 
 @given(st.data())
-def test_a_reader_that_moves_between_nodes_knows_what_they_know(data):
+def test_a_reader_that_moves_between_nodes_ends_with_their_state(data):
     """In the end the last row of each key is what the nodes hold.
 
     A row is repeated only if a part of a stream was cut short.
@@ -335,7 +332,7 @@ def test_a_reader_that_moves_between_nodes_knows_what_they_know(data):
     cut = data.draw(st.booleans())
     nodes = [a_node(1), a_node(2), a_node(3)]
     reader, found = Reader(nodes[0]), dict[str, str]()
-    told = set()
+    received = set()
     at = nodes[0]
 
     def read(upto):
@@ -344,8 +341,8 @@ def test_a_reader_that_moves_between_nodes_knows_what_they_know(data):
                 found.clear()
             elif op == "set":
                 found[rest[0]] = rest[1]
-                assert cut or (op, *rest) not in told, "sent twice"
-                told.add((op, *rest))
+                assert cut or (op, *rest) not in received, "sent twice"
+                received.add((op, *rest))
             elif op == "del":
                 found.pop(rest[0], None)
 
@@ -370,8 +367,7 @@ def test_a_reader_that_moves_between_nodes_knows_what_they_know(data):
         for node in nodes[1:]:
             sync(nodes[0], node)
     read(1 << 30)
-    held = {slot.slot.decode(): slot.payload.decode() for slot in default(nodes[0]).shown()}
-    assert found == held
+    assert found == values(default(nodes[0]))
 
 
 # --- clocks, types of users, and the form of cursors ----------------------------------------------
@@ -420,7 +416,7 @@ class Last(Scuttlebutt):
         return "last", {"word": update.change.decode()} if update.change != b"gone" else None
 
 
-def test_a_users_own_type_may_give_keys_and_values():
+def test_a_custom_type_chooses_the_keys_and_values_of_its_rows():
     node = a_node(1)
     node.models["mine"] = model = Last("mine", node.author)
     watch = Watch(node, "mine", ["last"], snapshot=False, after="")
@@ -436,7 +432,7 @@ def test_a_users_own_type_may_give_keys_and_values():
     assert other.part(NOW).rows == []
 
 
-def test_a_cursor_with_a_clock_is_read_as_it_was_written_and_others_are_refused():
+def test_a_cursor_with_a_clock_is_parsed_and_invalid_ones_are_refused():
     clocks = {"default": {"9f3ac21b44d0e713.1": 7, "expired": 3}, "a.b-c": {}}
     cursor = f"{LOG}:default=5,a.b-c~=6"
     text = f"{cursor}@{clocks_text(clocks)}"

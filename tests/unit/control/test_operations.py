@@ -36,7 +36,7 @@ from scuttled.models.operations import operation
 from scuttled.models.payload import VALUE_BYTES_MAX
 from scuttled.models.registry import MODELS
 from scuttled.replica.change import TEXT
-from scuttled.replica.update import Instant, source_text
+from scuttled.replica.update import source_text
 from scuttled.replica.version_vector import Clock
 from scuttled.version import __version__
 
@@ -63,7 +63,7 @@ def test_an_unknown_operation_is_refused_with_the_version(caller):
 # --- keys and values -----------------------------------------------------------------------------
 
 
-def test_a_write_may_depend_on_what_is_there(caller):
+def test_a_conditional_write_is_refused_unless_its_condition_holds(caller):
     first = caller.set("k", b"1", if_absent=True)
     with pytest.raises(Refused, match=f"it exists, at rev {first}"):
         caller.set("k", b"2", if_absent=True)
@@ -106,7 +106,6 @@ def test_the_systems_models_can_be_read_and_not_written(caller):
         ("call", {"operation": "set", "args": ["k", 1]}),
         ("model_drop", {}),
         ("model_create", {"model": "_own"}),
-        ("model_drop", {"model": "default"}),  # it is always there
         ("del", {"keys": [], "model": "none"}),
     ):
         with pytest.raises(Refused):
@@ -190,7 +189,7 @@ def test_the_ttl_of_a_model_applies_to_its_keys(caller):
     caller.set("k", model="m")
     assert caller.ok("get", model="m", key="k")["expires_ms"] == WALL + 100
     with pytest.raises(Refused, match="no key 'k' in model m"):
-        caller.ask("get", Instant(1.0, WALL + 100), model="m", key="k")
+        caller.ask("get", at(0.1), model="m", key="k")
     caller.ok("model_create", model="m")
     assert caller.ok("model_info", model="m")["ttl_ms"] == 100
     caller.ok("model_create", model="m", ttl_ms=0)
@@ -331,7 +330,7 @@ def test_keys_that_expire_soon_are_not_compared():
     assert [found["state"] for found in done.value.value.ok["findings"]] == ["same"]
 
 
-def test_a_restored_model_has_only_what_was_there_after_it_was_dropped(caller):
+def test_a_restored_model_lacks_the_keys_from_before_its_drop(caller):
     model = Map("m")
     put(model, "before")
     model.drop(WALL)

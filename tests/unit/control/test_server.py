@@ -140,7 +140,7 @@ async def test_a_request_nested_too_deep_is_refused_and_the_connection_goes_on(a
 # --- limits --------------------------------------------------------------------------------------
 
 
-async def test_a_caller_that_reads_no_answers_has_no_more_requests_taken(at):
+async def test_unread_answers_stop_further_requests(at):
     """All are answered in order, also after the caller has ended its side."""
     at.member.put("large", bytes(400_000))
     async with at.caller() as caller:
@@ -180,23 +180,21 @@ async def test_writes_that_wait_for_the_disk_stop_further_requests(at, monkeypat
     assert all("ok" in answer for answer in answers)
 
 
-async def test_streams_and_waits_of_one_connection_are_limited(at):
-    for what, request in {"streams": {"op": "watch"}, "waits": {"op": "wait", "key": "k"}}.items():
-        async with at.caller() as caller:
-            await caller.say(*({"id": i, **request} for i in range(1, server.STREAMS_MAX + 2)))
-            while "error" not in (message := await caller.heard()):
-                pass
-            assert message["id"] == server.STREAMS_MAX + 1
-            assert f"too many {what} on one connection (at most 64)" in message["error"]["message"]
+WATCH, WAIT = {"op": "watch"}, {"op": "wait", "key": "k"}
 
 
-async def test_a_write_that_has_no_room_to_wait_is_not_written(at):
+@pytest.mark.parametrize(
+    ("what", "first", "last"),
+    [("streams", WATCH, WATCH), ("waits", WAIT, WAIT), ("waits", WAIT, _set(0) | {"wait": "all"})],
+)
+async def test_a_stream_or_wait_too_many_is_refused_and_writes_nothing(at, what, first, last):
     async with at.caller() as caller:
-        waits = [{"id": i, "op": "wait", "key": "k"} for i in range(1, server.STREAMS_MAX + 1)]
-        await caller.say(*waits)
-        (refused,) = await caller.ask(_set(999) | {"wait": "all"})
-        assert "too many waits" in refused["error"]["message"]
-        assert at.member.value("key") is None
+        await caller.say(*(first | {"id": i} for i in range(1, 65)), last | {"id": 65})
+        while "error" not in (message := await caller.heard()):
+            pass
+    assert message["id"] == 65
+    assert f"too many {what} on one connection (at most 64)" in message["error"]["message"]
+    assert at.member.value("key") is None
 
 
 async def test_a_bulk_with_a_request_that_failed_is_not_written(at):
@@ -280,7 +278,7 @@ async def test_a_client_that_closed_its_sending_side_is_answered_unless_the_daem
             assert await caller.rest() == [{"id": 1, "ok": {}}] * (not is_stopped)
 
 
-async def test_a_cancelled_stream_ends_and_a_cancelled_wait_makes_room_unanswered(at):
+async def test_a_cancelled_stream_ends_and_a_cancelled_wait_is_dropped(at):
     async with at.caller() as caller:
         for i in range(1, 2 * server.STREAMS_MAX + 3, 2):
             await caller.say({"id": i, "op": "wait", "key": "k"})
@@ -299,9 +297,8 @@ async def test_a_cancelled_stream_ends_and_a_cancelled_wait_makes_room_unanswere
 
 @pytest.mark.parametrize("op", ["list", "tally"])
 async def test_a_long_search_sends_empty_parts_until_its_end(at, op, monkeypatch):
-    monkeypatch.setattr("scuttled.control.key_operations.SCAN_ENTRIES_MAX", 100)
-    monkeypatch.setattr("scuttled.control.key_operations.ROWS_MAX", 100)
-    monkeypatch.setattr("scuttled.control.key_operations.SLICE", 100)
+    for limit in ("SCAN_ENTRIES_MAX", "ROWS_MAX", "SLICE"):
+        monkeypatch.setattr(f"scuttled.control.key_operations.{limit}", 100)
     for number in range(500):
         at.member.put(f"key-{number}", b"")
     async with at.caller() as caller:
@@ -334,11 +331,9 @@ async def test_other_tasks_run_between_the_parts_of_many_long_searches(at, monke
     async with at.caller() as caller, trio.open_nursery() as nursery:
         nursery.start_soon(count_turns)
         await caller.say(*({"id": i, "op": "list", "pattern": "nothing/"} for i in range(9)))
-        left = set(range(9))
-        while left:
-            message = await caller.heard()
-            if "end" in message:
-                left.remove(message["id"])
+        for _ in range(9):
+            while "end" not in await caller.heard():
+                pass
         nursery.cancel_scope.cancel()
     assert max(Counter(worked).values()) <= 2  # one of the reader, and one of the writer
 

@@ -3,15 +3,13 @@
 from collections import Counter
 
 import pytest
-from support.scenes import NOW, WALL, a_node, default, put, write
+from support.control_caller import NodeCaller
+from support.scenes import NOW, WALL, a_node, at, default, put, write
 
 from scuttled.control.daemon_operations import LINES_MAX, ROWS_CHARS, LogStream, last_rows
 from scuttled.control.key_operations import SLICE
-from scuttled.control.key_operations import tally as operation
-from scuttled.control.operation import Context
 from scuttled.errors import UsageError
 from scuttled.replica.change import TEXT
-from scuttled.replica.update import Instant
 from scuttled.runtime.logs import LINES_MAX as LINES_KEPT_MAX
 from scuttled.runtime.logs import LogRing
 
@@ -20,18 +18,14 @@ RUN = "0a0b"
 # --- keys, in all and by the folder they are in --------------------------------------------------
 
 
-def tally(node, pattern="", **fields):
-    return operation.carry_out(Context(node, None, NOW), pattern=pattern, **fields)
-
-
-def folders(counting, now=NOW):
-    """The sums of all rows."""
+def tally(node, now=NOW, **fields):
+    """Count keys. Returns the sums of all rows by folder, and the total."""
+    counting = NodeCaller(node).ask("tally", **fields)
     found, end = Counter(), None
     while end is None:
-        part = counting.part(now)
-        for name, count in part.rows:
+        rows, _, end = counting.part(now)
+        for name, count in rows:
             found[name] += count
-        end = part.end
     return dict(found), end["count"]
 
 
@@ -42,29 +36,28 @@ def test_keys_are_counted_by_pattern_without_deleted_and_expired_ones():
     default(node).put("lease", TEXT, b"", WALL, ttl_ms=5000)
     default(node).discard("b", WALL)
     default(node).set_options(WALL, ttl_ms=0)
-    later = Instant(10.0, WALL + 10_000)
     for pattern, deleted, now, count in (
         ("", False, NOW, 4), ("", True, NOW, 5), ("a/", False, NOW, 2), ("?", True, NOW, 2),
-        ("", False, later, 3),
+        ("", False, at(10), 3),
     ):  # fmt: skip
-        counting = tally(node, pattern, deleted=deleted)
-        assert folders(counting, now) == ({}, count), pattern  # without depth, there are no rows
+        # Without depth, there are no rows.
+        assert tally(node, now, pattern=pattern, deleted=deleted) == ({}, count), pattern
 
 
 def test_keys_are_counted_by_folder_below_the_prefix():
     node = a_node(1)
     for key in ("a", "a/b", "a/c/1", "a/c/2", "b/x"):
         write(node, key)
-    assert folders(tally(node, depth=1))[0] == {"a": 1, "a/": 3, "b/": 1}
-    assert folders(tally(node, "a/", depth=1))[0] == {"a/b": 1, "a/c/": 2}
-    assert folders(tally(node, depth=2))[0] == {"a": 1, "a/b": 1, "a/c/": 2, "b/x": 1}
+    assert tally(node, depth=1)[0] == {"a": 1, "a/": 3, "b/": 1}
+    assert tally(node, pattern="a/", depth=1)[0] == {"a/b": 1, "a/c/": 2}
+    assert tally(node, depth=2)[0] == {"a": 1, "a/b": 1, "a/c/": 2, "b/x": 1}
 
 
 def test_a_key_that_is_written_during_a_count_is_counted_once():
     node = a_node(1)
     for number in range(2 * SLICE + 1):
         put(default(node), f"k{number}")
-    counting, steps = tally(node), 1
+    counting, steps = NodeCaller(node).ask("tally"), 1
     while (part := counting.part(NOW)).end is None:
         steps += 1
         for number in range(0, 2 * SLICE, 100):

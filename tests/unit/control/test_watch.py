@@ -5,11 +5,11 @@ from contextlib import suppress
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.scenes import NOW, WALL, a_node, default, examples, node_id, put, values, write
+from support.control_caller import NodeCaller
+from support.scenes import NOW, WALL, a_node, at, default, examples, node_id, put, values, write
 
 from scuttled.control import key_operations as scanning
 from scuttled.control import watch as watching
-from scuttled.control.operation import Context
 from scuttled.control.watch import Watch, any_matcher, matcher
 from scuttled.errors import DataError, UsageError
 from scuttled.replica.change import TEXT
@@ -31,10 +31,6 @@ def small_parts(monkeypatch):
         monkeypatch.setattr(module, "ROWS_MAX", 10)
         monkeypatch.setattr(module, "SCAN_ENTRIES_MAX", 20)
     monkeypatch.setattr("scuttled.replica.arrival_log.SEGMENT_ENTRIES", 8)
-
-
-def later(ms):
-    return Instant(ms / 1000, WALL + ms)
 
 
 def a_watch(node, *patterns, model="", snapshot=False, after=""):
@@ -62,18 +58,16 @@ def live(node, *patterns, **options):
     return watch
 
 
-def scan(node, pattern="", *, values=False, deleted=False):
-    about = {"pattern": pattern, "values": values, "deleted": deleted}
-    return scanning.list_.carry_out(Context(node, None, NOW), **about)
+def scan(node, **fields):
+    return NodeCaller(node).ask("list", **fields)
 
 
 def rest(listing):
     """Return the remaining rows, and the end."""
     rows, end = [], None
     while end is None:
-        part = listing.part(NOW)
-        rows += part.rows
-        end = part.end
+        more, _, end = listing.part(NOW)
+        rows += more
     return rows, end
 
 
@@ -145,7 +139,7 @@ def test_a_listing_and_a_watch_from_its_end_miss_nothing(node):
 # --- watching ------------------------------------------------------------------------------------
 
 
-def test_a_watch_waits_for_a_model_that_can_exist_only(node):
+def test_a_watch_waits_for_a_missing_model_unless_its_name_is_invalid(node):
     watch = live(node, model="later")
     node.create("later", "map")
     put(node.models["later"], "k", "v")
@@ -237,16 +231,16 @@ def test_an_expiry_is_sent_exactly_once(node):
     default(node).put("k", TEXT, b"v", WALL, ttl_ms=100)
     assert sent(watch) == [("set", "k", "v")]
     write(node, "other")
-    assert sent(watch, later(150)) == [("set", "other", "v")]
+    assert sent(watch, at(0.15)) == [("set", "other", "v")]
     node.expire(WALL + 150)
     node.expire(WALL + 160)
-    (row,) = seen(watch, later(90))
+    (row,) = seen(watch, at(0.09))
     assert (row.op, row.key, row.kind, row.value) == ("expire", "k", "deleted", b"")
     assert row.time_ms == WALL + 100
-    assert seen(watch, later(170)) == []
-    assert sent(late, later(90)) == [("set", "other", "v"), ("expire", "k")]
-    assert [row.op for row in seen(fresh, later(170))].count("expire") <= 1
-    assert sent(a_watch(node, snapshot=True), later(170)) == [("set", "other", "v"), ("live",)]
+    assert seen(watch, at(0.17)) == []
+    assert sent(late, at(0.09)) == [("set", "other", "v"), ("expire", "k")]
+    assert [row.op for row in seen(fresh, at(0.17))].count("expire") <= 1
+    assert sent(a_watch(node, snapshot=True), at(0.17)) == [("set", "other", "v"), ("live",)]
 
 
 @given(st.text(max_size=30))
@@ -316,7 +310,7 @@ def test_a_reader_that_saw_the_deletion_does_not_start_over(node):
     assert sent(watch) == [("set", "news", "v")]
 
 
-def test_losses_before_a_reader_began_do_not_concern_it(node):
+def test_deletions_lost_before_a_reader_began_give_no_reset(node):
     default(node).drop(WALL)
     assert sent(a_watch(node, snapshot=True)) == [("live",)]
     write(node, "gone")
