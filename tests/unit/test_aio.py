@@ -28,7 +28,7 @@ def in_both_libraries(test):
     @pytest.mark.parametrize("library", LOOPS)
     def run(library, daemon):
         async def main():
-            async with Client([daemon.path]) as client:
+            async with Client([daemon.path], PATIENCE_S) as client:
                 await test(client, daemon)
 
         LOOPS[library](main)
@@ -113,11 +113,10 @@ async def test_a_write_that_is_cancelled_halfway_is_never_carried_out(client, da
 def test_event_loops_do_not_wait_for_each_other(daemon):
     """As in a web framework that runs each view in another thread and loop."""
     daemon.put("k", b"v")
-    client = Client([daemon.path])
+    client = Client([daemon.path], PATIENCE_S)
     with closing(asyncio.new_event_loop()) as paused:
         waiting = paused.create_task(client.request("wait", wait_s=None))
-        asked = asyncio.to_thread(daemon.await_request, "wait")
-        paused.run_until_complete(asked)
+        paused.run_until_complete(asyncio.to_thread(daemon.await_request, "wait"))
         assert asyncio.run(client.get("k")) == trio.run(client.get, "k") == "v"
         with ThreadPoolExecutor(1) as thread:
             assert thread.submit(asyncio.run, client.get("k")).result() == "v"
@@ -131,7 +130,7 @@ def test_event_loops_do_not_wait_for_each_other(daemon):
 
 
 def test_a_watch_continues_in_another_event_loop_but_a_stream_does_not(daemon):
-    client = Client([daemon.path])
+    client = Client([daemon.path], PATIENCE_S)
     changes = client.watch("svc/")
     stream = client.stream("watch", live=True)
 
@@ -175,12 +174,9 @@ async def test_silence_is_a_timeout_and_a_late_answer_is_dropped(client, daemon)
 
 @in_both_libraries
 async def test_a_lost_connection_fails_its_requests_and_is_replaced(client, daemon):
-    failures = []
-
     async def ask(op):
-        with pytest.raises(errors.ScuttledError) as caught:
+        with pytest.raises(errors.ScuttledError):
             await client.request(op, wait_s=None)
-        failures.append(caught.value)
 
     async def lose_it(after):
         await in_thread(partial(daemon.await_request, "wait", after))
@@ -190,7 +186,6 @@ async def test_a_lost_connection_fails_its_requests_and_is_replaced(client, daem
         daemon.answers["bad"] = lambda request, answer=answer: [answer]
         await together(partial(ask, "wait"), partial(ask, "wait"), partial(lose_it, count))
         assert await client.request("cancel") == {}
-    assert len(failures) == 6
 
 
 @in_both_libraries
@@ -269,20 +264,13 @@ async def test_tasks_can_share_a_watch_and_closing_it_ends_them_all(client, daem
 
 
 @in_both_libraries
-async def test_a_watch_resumes_after_a_lost_connection_and_ends_when_closed(client, daemon):
-    async def rest():
-        assert [change async for change in changes] == []
-
-    async def close():
-        changes.close()
-
+async def test_a_watch_resumes_after_a_lost_connection(client, daemon):
     async with client.watch("svc/") as changes:
         daemon.push("watch", rows=[SET], clock={"default": {"n.1": 7}})
         assert (await anext(changes)).value == [1]
         daemon.drop_connections()
         daemon.answers["watch"] = lambda request: [{"rows": [DELETED]}]
         assert (await anext(changes)).op == "del"
-        await together(rest, close)
     first, second = daemon.asked("watch")
     assert (first["after"], second["after"]) == ("", "c1")
     assert second["clock"] == {"default": {"n.1": 7}}

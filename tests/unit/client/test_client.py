@@ -8,11 +8,12 @@ import socket
 import stat
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from operator import length_hint
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from support.scripted_daemon import HANG_UP, ScriptedDaemon, error, ok, rev
+from support.scripted_daemon import HANG_UP, ScriptedDaemon, error, rev
 from support.unprivileged import unprivileged
 from support.waiting import PATIENCE_S
 
@@ -28,16 +29,11 @@ THREADS = ThreadPoolExecutor()
 
 @pytest.fixture
 def client(daemon):
-    """A client of the first socket that answers."""
+    """A client of the first socket that answers. Its daemon has the key "k"."""
+    daemon.put("k", b"v")
     with Client.connect([f"{daemon.path}.absent", daemon.path], PATIENCE_S) as client:
         assert client.path == daemon.path
         yield client
-
-
-def impatient(client):
-    """Let the client wait for a moment only."""
-    client.hello()
-    client.timeout_s = 0.02
 
 
 # -- where to look
@@ -125,7 +121,7 @@ def test_an_error_of_the_daemon_keeps_its_code_message_and_hint(daemon, client):
     }.items():  # fmt: skip
         daemon.answers["get"] = lambda request, code=code: [error(code, "no: because", "try this")]
         with pytest.raises(kind) as caught:
-            client.request("get", model="default", key="k")
+            client.request("get")
         found = caught.value
         assert (found.code, found.message, found.hint) == (code, "no: because", "try this")
     assert client.request("cancel") == {}  # and the connection is still good
@@ -135,12 +131,12 @@ def test_a_closed_connection_and_invalid_data_are_different_errors(daemon, clien
     for part in (b"", b"\0\0", protocol.encode({"id": 1, "ok": {}})[:-1]):
         daemon.answers["get"] = lambda request, part=part: [part, HANG_UP]
         with pytest.raises(errors.Unavailable, match="daemon closed the connection") as caught:
-            client.request("get", model="default", key="k")
+            client.request("get")
         assert caught.value.hint == "scuttled doctor"
     for frame in ({}, {"ok": 5}, {"error": "no"}, {"error": {"message": "m"}}, b"HTTP/1.1 200 OK"):
         daemon.answers["get"] = lambda request, frame=frame: [frame]
         with pytest.raises(errors.RemoteProtocolError):
-            client.request("get", model="default", key="k")
+            client.request("get")
 
 
 def test_a_request_after_a_restart_of_the_daemon_connects_again(tmp_path):
@@ -169,13 +165,12 @@ def test_a_silent_daemon_is_a_timeout_that_names_the_limit(daemon, client):
     client.hello()
     for _ in range(2):
         with pytest.raises(errors.TimedOut, match=r"no data in 0\.02 s"):
-            client.request("get", wait_s=0.02, model="default", key="k")
+            client.request("get", wait_s=0.02)
     assert not client.is_idle()
     assert client.request("cancel", wait_s=1e9) == {}, "longer than poll() can wait"
 
 
 def test_a_long_request_does_not_delay_other_threads(daemon, client):
-    daemon.put("k", b"v")
     answered = THREADS.submit(client.request, "wait", wait_s=None)
     daemon.await_request("wait")
     assert client.get("k") == "v"
@@ -190,10 +185,9 @@ def test_a_long_request_does_not_delay_other_threads(daemon, client):
 
 def test_waiting_uses_select_poll_which_gevent_replaces(client, monkeypatch):
     client.hello()
-    with monkeypatch.context() as patch:
-        patch.setattr(select, "poll", Mock(side_effect=ZeroDivisionError))
-        with pytest.raises(ZeroDivisionError):
-            client.request("wait", wait_s=0.1)
+    monkeypatch.setattr(select, "poll", Mock(side_effect=ZeroDivisionError))
+    with pytest.raises(ZeroDivisionError):
+        client.request("wait", wait_s=0.1)
 
 
 def test_a_signal_handler_may_use_the_client_that_it_interrupts(daemon, client):
@@ -205,7 +199,6 @@ def test_a_signal_handler_may_use_the_client_that_it_interrupts(daemon, client):
         found.append(client.get("k"))
         daemon.push("wait", ok={"done": True})
 
-    daemon.put("k", b"v")
     daemon.answers["wait"] = interrupt
     found = []
     before = signal.signal(signal.SIGUSR1, handle)
@@ -239,9 +232,11 @@ def test_a_stream_returns_batches_until_its_end(daemon, client):
 
 def test_only_a_live_stream_may_be_silent(daemon, client):
     daemon.answers["watch"] = lambda request: []
-    impatient(client)
+    client.hello()
+    client.timeout_s = 0.02
     with pytest.raises(errors.TimedOut):
         next(client.stream("watch"))
+    daemon.await_request("watch")  # else the daemon may take it for the later one
     stream = client.stream("watch", live=True)
     daemon.await_request("watch", 2)
     late = threading.Timer(0.06, daemon.push, ["watch"], {"rows": [["late"]]})
@@ -252,9 +247,8 @@ def test_only_a_live_stream_may_be_silent(daemon, client):
 
 def test_poll_returns_received_rows_without_waiting(daemon, client):
     daemon.answers["watch"] = lambda request: [{"rows": [["first"]]}, {"rows": [["second"]]}]
-    daemon.put("k", b"v")
     stream = client.stream("watch", live=True)
-    assert client.request("get", model="default", key="k")["value"] == b"v"
+    assert client.get("k") == "v"
     assert stream.buffered()
     assert [stream.poll() for _ in range(3)] == [[["first"]], [["second"]], []]
     stream.close()
@@ -277,8 +271,7 @@ def test_late_rows_of_a_closed_stream_are_dropped(daemon, client):
     assert not client.is_idle()
     stream.close()
     stream.close()
-    daemon.put("k", b"v")
-    assert client.request("get", model="default", key="k")["value"] == b"v"
+    assert client.get("k") == "v"
     assert [request["stream"] for request in daemon.asked("cancel")] == [1]
     assert list(stream) == []
     assert client.is_idle()
@@ -289,7 +282,7 @@ def test_late_rows_of_a_closed_stream_are_dropped(daemon, client):
 def test_an_abandoned_stream_is_cancelled_by_the_next_request(daemon, client):
     for _ in client.stream("watch", live=True):
         break
-    assert client.keys() == []
+    assert client.keys() == ["k"]
     assert [request["stream"] for request in daemon.asked("cancel")] == [1]
     assert client.is_idle()
 
@@ -317,15 +310,9 @@ def test_closing_a_stream_ends_a_wait_for_its_rows(daemon, client):
 
 def test_a_pipeline_answers_in_order_with_a_window_in_flight(daemon, client):
     daemon.answers["load"] = lambda request: [{"ok": {"count": request["number"]}}]
-    sent = 0
-
-    def requests():
-        nonlocal sent
-        while sent < 100:
-            sent += 1
-            yield "load", {"number": sent}
-
-    for answered, done in enumerate(client.pipeline(requests(), window=7), 1):
+    requests = iter([("load", {"number": number}) for number in range(1, 101)])
+    for answered, done in enumerate(client.pipeline(requests, window=7), 1):
+        sent = 100 - length_hint(requests)
         assert done["count"] == answered
         assert sent - answered <= 7
     assert answered == 100
@@ -364,30 +351,30 @@ def test_a_pipeline_ends_with_the_first_error(daemon, client):
     ]
     with pytest.raises(errors.DataError, match="too large"):
         list(client.pipeline((("load", {"number": number}) for number in range(9)), window=2))
-    daemon.answers["get"] = ok(value=b"v")
-    assert client.request("get") == {"value": b"v"}
+    assert client.get("k") == "v"
 
 
 def test_a_request_sent_in_part_is_never_completed(daemon, client):
     go_on = threading.Event()
     daemon.answers["stuck"] = lambda request: [{"rows": [[go_on.wait(PATIENCE_S)]]}]
-    impatient(client)
+    client.hello()
+    client.timeout_s = 0.02
     stream = client.stream("stuck", live=True)
     with pytest.raises(errors.TimedOut):
         client.set("large", bytes(3_000_000))
     client.timeout_s = PATIENCE_S
-    client.set("k", "v")
+    client.set("small", "v")
     go_on.set()
     with pytest.raises(errors.Unavailable):
         list(stream)
-    assert daemon.state.keys() == {"k"}
+    assert daemon.state.keys() == {"k", "small"}
     assert daemon.asked("set")[-1]["hold_ms"] == 1000 * PATIENCE_S
 
 
 # -- plain verbs
 
 
-def test_get_returns_the_default_only_without_a_key(daemon, client):
+def test_get_returns_the_default_only_for_a_missing_key(daemon, client):
     daemon.put("none", b"null", "json")
     assert client.get("none", "default") is None
     assert client.get("no such key", "default") == "default"

@@ -48,56 +48,55 @@ def test_fields_that_newer_daemons_add_to_rows_are_ignored(kind):
 # -- conversations
 
 
-def said(talk):
+def sent_by(talk):
     data = bytes(talk.outgoing)
     talk.outgoing.clear()
-    return list(protocol.ControlFrames().feed(data))
+    return received([data])
 
 
-def hear(talk, *messages):
+def feed(talk, *messages):
     talk.receive(b"".join(map(protocol.encode, messages)))
 
 
-def greeted():
+@pytest.fixture
+def talk():
+    """A conversation after the greeting."""
     talk = Conversation()
-    said(talk)
-    hear(talk, {"id": 0, "ok": {"node": "n"}})
+    sent_by(talk)
+    feed(talk, {"id": 0, "ok": {"node": "n"}})
     return talk
 
 
 def test_the_greeting_is_sent_once_before_the_first_request():
     talk = Conversation()
     talk.ask("get", {"key": "k"})
-    assert [message["op"] for message in said(talk)] == ["hello", "get"]
-    hear(talk, {"id": 0, "ok": {"node": "n"}})
+    assert [message["op"] for message in sent_by(talk)] == ["hello", "get"]
+    feed(talk, {"id": 0, "ok": {"node": "n"}})
     assert talk.daemon == {"node": "n"}
     talk.ask("get", {"key": "k"})
-    assert [message["op"] for message in said(talk)] == ["get"]
+    assert [message["op"] for message in sent_by(talk)] == ["get"]
     assert not talk.outgoing
 
 
-def test_answers_find_their_requests_in_any_order():
-    talk = greeted()
+def test_answers_find_their_requests_in_any_order(talk):
     first, second = talk.ask("get", {}), talk.ask("get", {})
-    hear(talk, {"id": second, "ok": {"n": 2}})
+    feed(talk, {"id": second, "ok": {"n": 2}})
     assert talk.answer(first) is None
     assert talk.answer(second) == {"n": 2}
-    hear(talk, {"id": first, "error": {"code": 1, "message": "no such key"}})
+    feed(talk, {"id": first, "error": {"code": 1, "message": "no such key"}})
     with pytest.raises(errors.Refused, match="no such key"):
         talk.answer(first)
     assert talk.is_idle
 
 
-def test_only_writes_include_the_time_that_their_caller_waits():
-    talk = greeted()
+def test_only_writes_include_the_time_that_their_caller_waits(talk):
     talk.ask("set", {"key": "k"}, 1.5)
     talk.ask("set", {"key": "k"})
     talk.ask("get", {"key": "k"}, 1.5)
-    assert [message.get("hold_ms") for message in said(talk)] == [1500, None, None]
+    assert [message.get("hold_ms") for message in sent_by(talk)] == [1500, None, None]
 
 
-def test_a_request_that_cannot_be_encoded_is_not_sent():
-    talk = greeted()
+def test_a_request_that_cannot_be_encoded_is_not_sent(talk):
     wrong = {"integer out of range": 2**64, "half a surrogate pair": "\ud800", "cannot": object()}
     wrong["at most 4194304"] = bytes(protocol.FRAME_BYTES_MAX)
     for words, value in wrong.items():
@@ -105,27 +104,25 @@ def test_a_request_that_cannot_be_encoded_is_not_sent():
             talk.ask("call", {"args": [value]})
     assert talk.is_idle
     assert talk.ask("get", {}) == 1
-    assert said(talk) == [{"id": 1, "op": "get"}]
+    assert sent_by(talk) == [{"id": 1, "op": "get"}]
 
 
-def test_request_and_stream_name_each_other_where_they_are_confused():
-    talk = greeted()
+def test_confusing_request_and_stream_gives_an_error_that_names_the_other(talk):
     number = talk.ask("list", {})
-    hear(talk, {"id": number, "rows": []})
+    feed(talk, {"id": number, "rows": []})
     with pytest.raises(errors.UsageError, match="use `stream`"):
         talk.answer(number)
     number = talk.ask("get", {})
-    hear(talk, {"id": number, "ok": {}})
+    feed(talk, {"id": number, "ok": {}})
     with pytest.raises(errors.UsageError, match="use `request`"):
         talk.part(number)
 
 
-def test_bytes_that_are_not_utf_8_go_both_ways():
-    talk = greeted()
+def test_a_key_that_is_not_utf_8_is_sent_and_received(talk):
     key = b"\xff".decode("utf-8", "surrogateescape")
     number = talk.ask("get", {"key": key})
-    assert said(talk)[0]["key"] == key
-    hear(talk, {"id": number, "ok": {"key": key}})
+    assert sent_by(talk)[0]["key"] == key
+    feed(talk, {"id": number, "ok": {"key": key}})
     assert talk.answer(number) == {"key": key}
 
 
@@ -139,7 +136,7 @@ def test_an_error_of_the_whole_connection_or_an_invalid_greeting_ends_it():
         ({"ok": {}}, errors.RemoteProtocolError, "unexpected greeting"),
     ):
         with pytest.raises(kind, match=words):
-            hear(Conversation(), greeting)
+            feed(Conversation(), greeting)
 
 
 anything = st.recursive(
@@ -163,7 +160,7 @@ def test_any_message_of_a_daemon_is_an_answer_or_an_error(messages):
     stream = talk.ask("watch", {})
     for message in messages:
         with suppress(errors.ScuttledError):
-            hear(talk, message)
+            feed(talk, message)
         with suppress(errors.ScuttledError):
             if talk.is_open(request):
                 assert isinstance(talk.answer(request), dict | None)
@@ -174,12 +171,11 @@ def test_any_message_of_a_daemon_is_an_answer_or_an_error(messages):
         assert isinstance(talk.daemon, dict)
 
 
-def test_streams_that_lost_their_readers_are_cancelled_by_the_next_request():
-    talk = Conversation()
+def test_streams_that_lost_their_readers_are_cancelled_by_the_next_request(talk):
     readers = [type("Reader", (), {})() for _ in range(1000)]
     numbers = [talk.ask("watch", {}, owner=reader) for reader in readers]
     readers.clear()
-    said(talk)
+    sent_by(talk)
     talk.ask("status", {})
-    *cancels, last = said(talk)
+    *cancels, last = sent_by(talk)
     assert ({each["stream"] for each in cancels}, last["op"]) == ({*numbers}, "status")

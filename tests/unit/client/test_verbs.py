@@ -24,7 +24,7 @@ def test_a_value_keeps_its_type(value):
     assert type(back) is type(value)
 
 
-def test_values_that_do_not_fit_their_kind():
+def test_a_value_that_does_not_fit_its_kind_is_refused_or_returned_as_bytes():
     """JSON cannot hold some; others, which a daemon sends, are returned as bytes."""
     for value in (float("nan"), {1, 2}, object(), {"a": "\ud800"}):
         with pytest.raises(DataError, match="is not JSON-serializable"):

@@ -5,7 +5,7 @@ from scuttled.client.watching import KeyWatch, Reconnection, StreamEnded
 from scuttled.errors import RemoteProtocolError, TimedOut, Unavailable, UsageError
 
 
-def test_only_a_daemon_that_is_away_is_worth_another_attempt():
+def test_a_watch_reconnects_only_if_the_daemon_is_absent_or_silent():
     reconnection = Reconnection()
     away = [Unavailable("closed"), TimedOut("silent"), Unavailable("absent")]
     assert [reconnection.pause_s(error) for error in away] == [0.05, 0.1, 0.2]
