@@ -1,4 +1,4 @@
-"""The configuration: precedence of its sources, default locations, and errors."""
+"""The configuration: precedence of its sources, rules, default locations, and errors."""
 
 import dataclasses
 import os
@@ -8,9 +8,13 @@ import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import click
 import pytest
+from support.examples import DOCS, fenced
 from support.unprivileged import unprivileged
+from support.waiting import PATIENCE_S
 
+from scuttled.cli.cli import COMMANDS, cli
 from scuttled.config.address import Address, is_loopback, parse_address
 from scuttled.config.config import check_listen, load, paths
 from scuttled.config.file import template
@@ -205,6 +209,7 @@ def test_an_error_names_the_variable_flag_or_line(named):
     for environ, flags, words in (
         ({"SCUTTLED_SYNC": "hard"}, {}, 'environment SCUTTLED_SYNC: storage.sync: "hard" is'),
         ({"SCUTTLED_MEMORY": "maybe"}, {}, 'environment SCUTTLED_MEMORY: storage.memory: "maybe"'),
+        ({"SCUTTLED_ON": "restart"}, {}, "environment SCUTTLED_ON: on: 'restart' is not JSON"),
         ({}, {"listen": "a:b"}, "--listen: gossip.listen: 'a:b' is not an address"),
     ):
         with pytest.raises(ConfigError) as caught:
@@ -212,6 +217,76 @@ def test_an_error_names_the_variable_flag_or_line(named):
         assert caught.value.message.startswith(words)
     with pytest.raises(ConfigError, match=f"{named}:2: log.level"):  # though a flag overrides it
         _load(named, "[log]\nlevel = 'loud'\n", log_level="info")
+
+
+# --- rules: [[render]] and [[on]] -----------------------------------------------------------------
+
+
+def test_rules_are_read_in_order_and_shown_as_valid_toml(named):
+    text = """
+[[render]]
+template = "/a.j2"
+dest = "/a"
+run = "nginx -s reload"
+[[on]]
+events = ["deployed"]
+run = 'echo "$(cat)"'
+[[render]]
+template = "/b.j2"
+dest = "/b"
+mode = "0640"
+"""
+    found = _load(named, text)
+    assert [rule.dest for rule in found.config.render] == ["/a", "/b"]
+    assert found.config.on == (OnRule(events=("deployed",), run='echo "$(cat)"'),)
+    shown = {key: value for key, value, _ in found.settings() if key in ("render", "on")}
+    again = "".join(f"{key} = {value}\n" for key, value in shown.items())
+    assert _load(named, again).config == found.config
+
+
+def test_the_rules_of_the_manual_are_valid(named):
+    found = _load(named, fenced(DOCS / "render.md", "[[render]]")).config
+    assert (len(found.render), len(found.on)) == (1, 1)
+
+
+def test_an_invalid_rule_is_rejected_with_its_line(named):
+    for text, words in (
+        ("[render]\n", ":1: render: expected a list of tables: write [[render]]"),
+        ("render = [3]\n", ":1: render: 3 is not a table: write [[render]]"),
+        ("[[render]]\ntemplate = '/a'\n\n", ":1: render: missing key 'dest'"),
+        ("[[on]]\nrun='a'\nkeys=['a']\n[[on]]\nrum = 1", ":5: on: unknown key 'rum': did you mean"),
+        ("[[on]]\nrun = 'x'\n", ":1: on: set either keys = "),
+        ("[[on]]\nrun = 'x'\nkeys = []\n", ":3: on: keys: the list is empty: write it like"),
+        ("[[render]]\ntemplate = 'a'\n", ":2: render: template: 'a' is not an absolute path"),
+        ("[[render]]\nmode = '9'\n", ":2: render: mode: '9' is not a file mode: write it like"),
+        (
+            "[[render]]\nsettle = '9s:1s'\n",
+            ":2: render: settle: '9s:1s': maximum 1s is shorter than 9s",
+        ),
+        ("[[render]]\nbackup = 1\n", ":2: render: backup: 1 is not a boolean"),
+        (
+            "[[render]]\ntemplate='/a'\ndest='/b'\n[[render]]\ntemplate='/c'\ndest='/b'\n",
+            ":6: render: '/b' is also the dest of another [[render]]",
+        ),
+    ):
+        assert _refusal(named, text).startswith(f"{named}{words}")
+
+
+def test_the_command_line_of_a_rule_is_valid():
+    for args in (
+        RenderRule(template="/t", dest="/d").arguments(),
+        RenderRule(
+            **{"template": "/t", "dest": "/d", "check": "a {}", "run": "b", "mode": "600"},
+            **{"owner": "root:root", "backup": True, "settle": "1s", "splay": "9s"},
+            command_timeout="1m",
+        ).arguments(),
+        OnRule(keys=("svc/", "--x", "-j"), run="echo").arguments("/c"),
+        OnRule(events=("--x",), run="echo", model="news", command_timeout="9s").arguments("/c"),
+        OnRule(events=("deployed",), run="echo").arguments(""),
+    ):
+        at = next(number for number, word in enumerate(args) if word in COMMANDS)
+        command = cli.get_command(click.Context(cli), args[at])
+        command.make_context(args[at], args[at + 1 :])
 
 
 # --- default locations ---------------------------------------------------------------------------
@@ -233,9 +308,10 @@ def test_a_file_that_is_named_or_exists_must_be_readable(home, tmp_path, named):
     directory.chmod(0o700)
 
 
-def test_a_fifo_is_read_if_someone_writes_there(tmp_path, monkeypatch):
+def test_a_fifo_is_read_if_it_gets_a_writer_in_time(tmp_path, monkeypatch):
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
+    monkeypatch.setattr("scuttled.config.file.FIFO_WAIT_S", PATIENCE_S)
     with ThreadPoolExecutor(1) as writer:
         writer.submit(fifo.write_text, "[node]\nname = 'piped'\n")
         assert load({}, file=str(fifo)).config.name == "piped"
@@ -285,9 +361,8 @@ def test_paths_of_flags_count_from_the_working_directory(home, monkeypatch):
     assert load({}, flags={"data": "d1"}).config.data == home / "d1"
     assert load({"SCUTTLED_SOCKET": "~/s"}).config.socket == str(home / "s")
     assert load({}, flags={"socket": "/" + "s" * 106}).config.socket
-    with pytest.raises(
-        ConfigError, match=r"has 108 bytes \(allowed for a Unix socket: at most 107\)"
-    ):
+    too_long = r"has 108 bytes \(allowed for a Unix socket: at most 107\)"
+    with pytest.raises(ConfigError, match=too_long):
         load({}, flags={"socket": "/" + "s" * 107})
 
 
@@ -350,7 +425,7 @@ def test_listening_beyond_this_machine_requires_tls_or_insecure():
     check_listen(dataclasses.replace(config, insecure=True), has_tls=True)
 
 
-def test_data_types_of_users_are_not_known_before_they_are_imported(named):
+def test_unknown_data_types_may_be_enforced_if_custom_types_are_configured(named):
     text = '[node]\ntypes = ["a.b:C"]\n[flow]\nenforce = ["tally"]\n'
     assert _load(named, text).config.enforce == ("tally",)
 
@@ -362,10 +437,8 @@ def test_a_home_of_another_user_is_named_as_the_cause(tmp_path, named, monkeypat
     monkeypatch.setattr(os, "geteuid", lambda: 65534)
     with pytest.raises(ConfigError) as caught:
         load({}, file=str(named))
-    assert (
-        caught.value.hint
-        == f"HOME is {tmp_path}, which belongs to another user: use sudo -H, or su -"
-    )
+    hint = f"HOME is {tmp_path}, which belongs to another user: use sudo -H, or su -"
+    assert caught.value.hint == hint
 
 
 def test_a_file_that_the_daemon_may_not_read_is_reported_with_the_chmod(tmp_path):
