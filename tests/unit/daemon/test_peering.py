@@ -128,7 +128,7 @@ async def test_the_state_of_an_address_is_not_that_of_an_earlier_invitation(invi
     assert [row["given_up"] for row in peers.verdicts([ONE])] == [False]
 
 
-def test_an_invitation_for_which_there_is_no_room_admits_nobody(invited, monkeypatch):
+def test_an_invitation_beyond_the_limit_of_peers_does_not_admit_its_key(invited, monkeypatch):
     peers, invitation = invited
     monkeypatch.setattr(peering, "TARGETS_MAX", 0)
     with pytest.raises(UsageError, match="too many peers"):

@@ -1,8 +1,8 @@
 """Which settings a reload applies, and how it reads them."""
 
+import os
 import re
 import threading
-from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -31,35 +31,38 @@ def test_the_template_marks_the_settings_that_a_reload_applies():
     assert marked == APPLIED
 
 
+def loaded(**flags):
+    return load({}, file=os.devnull, flags=flags)
+
+
+def reloading(read):
+    return Reload(loaded(), read, lambda refused, waiting: None, Environment())
+
+
 @on_sockets  # in real time, as threads run
-async def test_files_are_read_in_another_thread_and_applied_in_this_one(tmp_path):
+async def test_files_are_read_in_another_thread_and_applied_in_this_one():
     """The event loop goes on while a disk does not answer."""
-    file = tmp_path / "scuttled.toml"
-    file.write_text("")
     threads = []
 
     def read():
         threads.append(threading.current_thread())
-        return load({}, file=str(file))
+        return loaded(log_level="debug")
 
     def prepare(config):
         threads.append(threading.current_thread())
         return lambda: threads.append(threading.current_thread())
 
-    reload = Reload(read(), read, lambda refused, waiting: None, Environment())
+    reload = reloading(read)
     reload.add(prepare)
-    file.write_text('log.level = "debug"')
     (change,) = await finish(reload.reload())
     assert change.new == "debug"
-    here, *others, applied = threads
-    assert here is applied
-    assert here not in others
+    assert [thread is threading.current_thread() for thread in threads] == [False, False, True]
 
 
-async def test_a_disk_that_does_not_answer_is_given_up_and_holds_one_thread():
+async def test_reloads_from_a_hanging_disk_time_out_and_use_only_one_thread():
     answers = threading.Event()
     read = Mock(side_effect=answers.wait)
-    reload = Reload(load({}), read, lambda refused, waiting: None, Environment())
+    reload = reloading(read)
     for _ in range(2):
         with pytest.raises(ConfigError, match="timed out after 10 s"):
             await finish(reload.reload())
@@ -69,13 +72,9 @@ async def test_a_disk_that_does_not_answer_is_given_up_and_holds_one_thread():
 
 
 @on_sockets
-async def test_a_signal_logs_what_a_reload_has_changed_or_that_this_is_nothing(tmp_path, caplog):
+async def test_a_reload_by_a_signal_logs_its_changes_or_that_there_are_none(caplog):
     caplog.set_level("INFO")
-    file = tmp_path / "scuttled.toml"
-    file.write_text("")
-    read = partial(load, {}, file=str(file))
-    reload = Reload(read(), read, lambda refused, waiting: None, Environment())
-    file.write_text('log.level = "debug"')
+    reload = reloading(lambda: loaded(log_level="debug"))
     await reload.reload_and_log()
     assert caplog.messages == ['reload: log.level applied: "info" -> "debug"']
     await reload.reload_and_log()

@@ -26,10 +26,10 @@ class Programs(Environment):
         self.begun_s = []
         self.ends = trio.Event()
 
-    async def run_scuttled(self, args, hear):
+    async def run_scuttled(self, args, output):
         name = next(word for word in args if word in ("render", "watch", "on"))
         self.begun_s.append(trio.current_time())
-        self.running[name] = hear
+        self.running[name] = output
         try:
             await self.ends.wait()
             return 3
@@ -78,9 +78,9 @@ async def test_a_reload_restarts_only_the_rules_that_changed(programs, tmp_path)
 async def test_a_rule_that_is_configured_again_waits_for_its_old_process(programs, tmp_path):
     run = programs.run_scuttled
 
-    async def end_slowly(args, hear):
+    async def end_slowly(args, output):
         try:
-            return await run(args, hear)
+            return await run(args, output)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.sleep(5)
@@ -99,36 +99,36 @@ async def test_a_failed_file_is_a_problem_until_it_is_written(programs, tmp_path
     """Other output changes nothing, even if it is JSON."""
     caplog.set_level("INFO")
     async with running(programs, tmp_path, render=(RENDER,)) as rules:
-        hear = programs.running["render"]
+        output = programs.running["render"]
         failed = {"v": 1, "path": "/d", "result": "failed", "message": "no key", "hint": "set it"}
-        hear(False, json.dumps(failed))
+        output(False, json.dumps(failed))
         for line in ('{"v":1,"path":"/e","result":"written"}', '{"v":1}', "[" * 10_000, "{", "7"):
-            hear(False, line)
+            output(False, line)
         [problem] = rules.problems()
         assert (problem.words, problem.hint) == ("render /d: no key", "set it")
-        hear(False, '{"v":1,"path":"/d","result":"written"}')
+        output(False, '{"v":1,"path":"/d","result":"written"}')
         assert rules.problems() == []
-        hear(True, '{"v":1,"code":69,"message":"needs the extra","hint":"pip"}')
+        output(True, '{"v":1,"code":69,"message":"needs the extra","hint":"pip"}')
         assert [problem.hint for problem in rules.problems()] == ["pip"]
-        hear(False, json.dumps({**failed, "code": 73, "hint": ""}))
+        output(False, json.dumps({**failed, "code": 73, "hint": ""}))
         assert [problem.hint for problem in rules.problems()] == ["scuttled help permissions"]
-    said = [(record.levelname, record.getMessage()) for record in caplog.records]
-    assert said[0] == ("WARNING", "render /d: no key")
-    assert ("INFO", "render /d: written") in said
+    logged = [(record.levelname, record.getMessage()) for record in caplog.records]
+    assert logged[0] == ("WARNING", "render /d: no key")
+    assert ("INFO", "render /d: written") in logged
 
 
 async def test_a_run_that_takes_long_is_a_problem_until_it_is_over(programs, tmp_path, caplog):
     """Output of the rule's command is no problem, even if it is an error of scuttled."""
     about = {"v": 1, "run": ["/bin/sh", "-c", "echo"]}
     async with running(programs, tmp_path, on=(ON,)) as rules:
-        hear = programs.running["watch"]
-        hear(True, '{"v":1,"code":1,"message":"no key"}')
-        hear(True, '{"v":1,"run":["other"],"result":"long","message":"slow"}')
+        output = programs.running["watch"]
+        output(True, '{"v":1,"code":1,"message":"no key"}')
+        output(True, '{"v":1,"run":["other"],"result":"long","message":"slow"}')
         assert rules.problems() == []
-        hear(True, json.dumps({**about, "result": "long", "message": "slow", "hint": "allow it"}))
+        output(True, json.dumps({**about, "result": "long", "message": "slow", "hint": "allow it"}))
         [problem] = rules.problems()
         assert (problem.words, problem.hint) == ("on svc/: slow", "allow it")
-        hear(True, json.dumps({**about, "result": "over"}))
+        output(True, json.dumps({**about, "result": "over"}))
         assert rules.problems() == []
     assert caplog.messages[0] == "on svc/: no key (hint: scuttled logs)"
 

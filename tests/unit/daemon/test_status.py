@@ -19,18 +19,18 @@ from scuttled.runtime import systemd
 from scuttled.runtime.machine import read_clocks
 from scuttled.storage.storage import Storage
 
-BEGAN = Instant(100.0, 1_700_000_000_000)
-LATER = Instant(112.5, 1_700_000_012_500)
+# Both lie before any time of the real clocks, also on a machine that has just booted.
+BEGAN = Instant(-112.5, 1_700_000_000_000)
+LATER = Instant(-100.0, 1_700_000_012_500)
 
 
 def status_of(member, storage=None, guests=None):
     config = Config(name="n1", data="/data", socket="/run/x.sock", peers=())
     pacing = Backpressure(member.node, ("log",))
-    address = "127.0.0.1:7960"
-    return Status(config, member.gossip, storage, address, BEGAN, pacing, guests)
+    return Status(config, member.gossip, storage, "127.0.0.1:7960", BEGAN, pacing, guests)
 
 
-def words_of(member, now=LATER):
+def problems_text(member, now=LATER):
     return " | ".join(problem.words for problem in status_of(member).problems(now))
 
 
@@ -82,7 +82,7 @@ def test_a_daemon_that_runs_out_of_descriptors_reports_it(member):
     full = "91 of 100 files are open; at the limit, new connections wait"
     for used, most, words in ((90, 100, ""), (9, 0, ""), (91, 100, full)):
         member.environment.count_descriptors = lambda count=(used, most): count
-        assert words_of(member) == words
+        assert problems_text(member) == words
     assert status_of(member).facts(LATER)["descriptors"] == {"used": 91, "most": 100}
 
 
@@ -140,9 +140,9 @@ def test_a_saved_peer_that_is_down_is_a_problem_only_without_other_links(member)
     """The machine that invited all others may be gone for good."""
     gone = Peer("10.0.0.9:7960", "gone:7960", state="down")
     member.dialer.targets.add("gone:7960", SAVED).peers[gone.address] = gone
-    assert "peer gone:7960 is down" in words_of(member)
+    assert "peer gone:7960 is down" in problems_text(member)
     met(member)
-    assert words_of(member, read_clocks()) == ""
+    assert problems_text(member, read_clocks()) == ""
     report = status_of(member)
     here, there = report.peers(read_clocks())
     assert (here["name"], there["name"], there["state"]) == ("n1", "n2", "up")
@@ -171,12 +171,12 @@ def test_problems_of_a_link_name_the_peer(member):
     link.pulse.skew_ms = -1500
     session = link.exchange.sessions["default"]
     session.refused[b"s" * 12] = b"x" * 8
-    words = words_of(member)
+    words = problems_text(member)
     assert "model logs with n2: a map here, a log there" in words
     assert "the clock of n2 differs by -1.5 s" in words
     assert "updates in default from n2 are stamped too far in the future" in words
     session.doubts.add("not signed")
-    assert "updates in default from n2 are not verified: not signed" in words_of(member)
+    assert "updates in default from n2 are not verified: not signed" in problems_text(member)
     assert status_of(member).facts(LATER)["skew_ms"] == -1500
 
 
@@ -244,7 +244,7 @@ def test_the_problem_of_many_sources_depends_on_who_writes(member):
     member.put("key", b"1")
     fill(member.node.models["default"], 20_000)
     member.put("key", b"2")
-    assert "not synchronized with any peer" in words_of(member)
+    assert "not synchronized with any peer" in problems_text(member)
 
 
 def test_npm_peers_are_listed_after_the_nodes_and_not_counted(member):
@@ -271,7 +271,7 @@ def test_npm_peers_are_listed_after_the_nodes_and_not_counted(member):
     assert [row["state"] for row in guests.rows(LATER)] == ["npm", "npm-down"], "it is back"
 
 
-def test_a_disk_that_fails_is_a_problem_with_what_helps(member):
+def test_a_disk_that_fails_is_a_problem_with_a_hint(member):
     member.node.durability.fails("state.db: no space left", "free some space")
     [found] = [each for each in status_of(member).problems(LATER) if each.code == "disk"]
     assert (found.words, found.hint) == ("disk failure: state.db: no space left", "free some space")
