@@ -59,13 +59,13 @@ def test_random_lines_are_split_as_sh_splits_them():
         show() { for word; do printf '%s\0' "$word"; done; printf '\n\0'; }
         for line; do eval "show $line"; done
     """
-    told = subprocess.run(["sh", "-c", script, "sh", *ours], capture_output=True, check=True)
-    assert told.stderr == b""
-    theirs = [found.split("\0")[:-1] for found in told.stdout.decode().split("\n\0")[:-1]]
+    done = subprocess.run(["sh", "-c", script, "sh", *ours], capture_output=True, check=True)
+    assert done.stderr == b""
+    theirs = [found.split("\0")[:-1] for found in done.stdout.decode().split("\n\0")[:-1]]
     assert dict(zip(ours, theirs, strict=True)) == ours
 
 
-def test_a_line_has_words_as_in_sh_or_is_a_json_array():
+def test_a_line_is_split_as_in_sh_or_is_a_json_array():
     for text, found in {
         rb'"\$a\`b\"c" "\a"': ['$a`b"c', r"\a"],
         " set  ключ 'и два' $HOME;|* \r".encode(): ["set", "ключ", "и два", "$HOME;|*"],
@@ -90,9 +90,7 @@ def test_an_invalid_line_is_rejected():
             words(text)
 
 
-def test_lines_share_a_connection_for_each_socket_and_have_their_own_timeouts(
-    daemon, scuttled, tmp_path
-):
+def test_lines_share_connections_and_have_their_own_timeouts(daemon, scuttled, tmp_path):
     """A connection that is lost is opened again."""
     daemon.answers["status"] = lambda request: [HANG_UP]
     with ScriptedDaemon(tmp_path / "other.sock") as other:

@@ -84,7 +84,7 @@ def test_a_model_that_cannot_be_dropped_is_reported_with_the_command(daemon, scu
     assert "was not dropped" in done.err
 
 
-def test_percentiles_are_latencies_that_a_share_of_the_operations_did_not_exceed():
+def test_figures_have_the_rate_and_the_percentiles_of_the_latencies():
     assert figures("set", 100, 2.0, [number / 1000 for number in range(100, 0, -1)]) == {
         **{"what": "set", "count": 100, "seconds": 2.0, "per_s": 50.0},
         **{"p50_ms": 50.0, "p95_ms": 95.0, "p99_ms": 99.0, "max_ms": 100.0},

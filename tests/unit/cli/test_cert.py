@@ -78,10 +78,8 @@ def test_hints_name_the_directory_and_the_files_of_others_are_kept(cert, tmp_pat
     assert (tmp_path / "web1.crt.new").read_text() == "of another program"
     cert("ca", "--dir", "my certs")
     done = cert("issue", "web1", "--renew", "--dir", "my certs")
-    assert (done.code, done.err.partition("hint: ")[2]) == (
-        66,
-        "scuttled cert issue web1 --dir 'my certs'\n",
-    )
+    assert done.code == 66
+    assert done.err.endswith("\nhint: scuttled cert issue web1 --dir 'my certs'\n")
 
 
 def test_show_writes_a_table_lines_or_json(cert, tmp_path, monkeypatch):

@@ -1,10 +1,11 @@
 """What holds for all commands, and takes a scripted daemon or none."""
 
 import os
-import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
+from support.programs import run_program
 from support.scripted_daemon import ok
 
 from scuttled.cli.settings import Settings, as_typed
@@ -17,6 +18,8 @@ def test_without_a_daemon_the_error_lists_the_sockets_and_a_hint(scuttled, monke
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     tmp_path.chmod(0o700)
+    absent = Mock(side_effect=FileNotFoundError)  # also if this machine runs the service
+    monkeypatch.setattr("scuttled.client.client.dial", absent)
     done = scuttled("ls")
     assert (done.code, done.out) == (69, b"")
     for path in (f"{tmp_path}/scuttled", f"{tmp_path}/.local/state/scuttled/run", "/run/scuttled"):
@@ -64,11 +67,10 @@ def test_a_usage_error_has_the_hint_of_its_command(scuttled):
 )
 def test_without_its_extra_a_command_says_how_to_install_it(tmp_path, command, extra, package):
     script = f"import sys; sys.modules[{package!r}] = None; import scuttled.__main__ as m; m.main()"
-    call = [sys.executable, "-c", script, *command.split()]
-    done = subprocess.run(call, cwd=tmp_path, capture_output=True, text=True)
-    assert (done.returncode, done.stdout, list(tmp_path.iterdir())) == (69, "", [])
-    assert f"needs the extra '{extra}', which is not installed" in done.stderr
-    assert f"\nhint: {sys.executable} -m pip install '{package}>=" in done.stderr
+    code, out, err = run_program(sys.executable, "-c", script, *command.split(), cwd=tmp_path)
+    assert (code, out, list(tmp_path.iterdir())) == (69, "", [])
+    assert f"needs the extra '{extra}', which is not installed" in err
+    assert f"\nhint: {sys.executable} -m pip install '{package}>=" in err
 
 
 def test_a_bug_exits_with_70_and_a_lack_of_memory_with_69(daemon, scuttled, monkeypatch):
@@ -78,10 +80,7 @@ def test_a_bug_exits_with_70_and_a_lack_of_memory_with_69(daemon, scuttled, monk
     assert done.err.startswith("scuttled: a bug: KeyError: 'value'\nhint: ")
     assert "Traceback" in scuttled("-vv", "get", "k").err
 
-    def full(*args):
-        raise MemoryError
-
-    monkeypatch.setattr("scuttled.client.client.Client.connect", full)
+    monkeypatch.setattr("scuttled.client.client.Client.connect", Mock(side_effect=MemoryError))
     done = scuttled("get", "k")
     assert done.code == 69
     assert done.err.startswith("scuttled: out of memory\nhint: ")
@@ -104,8 +103,8 @@ OF_A_GET = """
 
 def loaded_by(*lines):
     """What a process has imported after these commands."""
-    done = subprocess.run([sys.executable, "-c", RUN, *lines], capture_output=True, text=True)
-    return set(done.stdout.rpartition("loaded:")[2].split())
+    _, out, _ = run_program(sys.executable, "-c", RUN, *lines)
+    return set(out.rpartition("loaded:")[2].split())
 
 
 def test_a_simple_command_imports_nothing_heavy(daemon):
@@ -136,16 +135,14 @@ def test_commands_do_not_import_the_daemon_nor_daemons_unused_http(daemon):
         *("scuttled.protocol.link", "scuttled.replica.scuttlebutt"),
     }
     script = "import sys, scuttled.daemon.daemon; print(*sys.modules)"
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
-    assert {"h11", "prometheus_client"}.isdisjoint(done.stdout.split())
-    assert done.returncode == 0, done.stderr
+    code, out, err = run_program(sys.executable, "-c", script)
+    assert (code, {"h11", "prometheus_client"} & set(out.split())) == (0, set()), err
 
 
-def test_a_command_ends_with_its_code_even_if_nothing_can_be_written():
-    script = 'scuttled() { %s -m scuttled "$@"; }; scuttled get k%s'
-    for redirection in ("", " >/dev/full 2>/dev/full", " >&- 2>&-"):
-        call = ["sh", "-c", script % (sys.executable, redirection)]
-        assert subprocess.run(call, capture_output=True).returncode == 69
+def test_a_command_ends_with_its_code_even_if_nothing_can_be_written(tmp_path):
+    for redirection in ("", ">/dev/full 2>/dev/full", ">&- 2>&-"):
+        script = f'"$0" -m scuttled get k --socket {tmp_path}/none {redirection}'
+        assert run_program("sh", "-c", script, sys.executable)[0] == 69
 
 
 def test_hints_get_the_options_of_the_user_if_they_are_commands_for_a_daemon():
@@ -163,20 +160,16 @@ def test_hints_get_the_options_of_the_user_if_they_are_commands_for_a_daemon():
         assert settings.with_options(hint) == expected
 
 
-@pytest.mark.parametrize(
-    ("typed", "shown"),
-    [
+def test_hints_name_the_program_as_it_was_typed_unless_it_is_in_the_path(monkeypatch, tmp_path):
+    (tmp_path / "scuttled").touch(0o755)
+    for typed, shown in (
         ("/opt/a b/scuttled", "'/opt/a b/scuttled' ls"),
         ("/opt/scuttled/__main__.py", f"{sys.executable} -m scuttled ls"),
         ("/opt/program", "scuttled ls"),
-    ],
-)
-def test_hints_name_the_program_as_it_was_typed_unless_it_is_in_the_path(
-    monkeypatch, tmp_path, typed, shown
-):
-    monkeypatch.setattr(sys, "argv", [typed])
-    monkeypatch.setenv("PATH", f"/nowhere:{tmp_path}")
-    assert as_typed("scuttled ls") == shown
-    assert as_typed("systemctl start scuttled") == "systemctl start scuttled"
-    (tmp_path / "scuttled").touch(0o755)
-    assert as_typed("scuttled ls") == "scuttled ls"
+    ):
+        monkeypatch.setattr(sys, "argv", [typed])
+        monkeypatch.setenv("PATH", "/nowhere")
+        assert as_typed("scuttled ls") == shown
+        assert as_typed("systemctl start scuttled") == "systemctl start scuttled"
+        monkeypatch.setenv("PATH", f"/nowhere:{tmp_path}")
+        assert as_typed("scuttled ls") == "scuttled ls"

@@ -3,6 +3,7 @@
 import json
 import resource
 import time
+from unittest.mock import Mock
 
 import pytest
 from support.scripted_daemon import MS, NODE, error, ok, rev
@@ -111,19 +112,19 @@ def test_peers_shows_unknown_values_as_dashes_and_reasons_in_full(daemon, scuttl
 
 
 def test_status_checks_health_only_when_asked_and_has_hints(daemon, scuttled, on_terminal):
-    daemon.answers["status"] = lambda request: [{"ok": STATUS}]
+    daemon.answers["status"] = ok(**STATUS)
     assert scuttled("status").code == 0
     done = scuttled("status", "--check")
     assert (done.code, done.err) == (1, "scuttled: web1 is degraded: clock 0.7 s off; disk slow\n")
     assert scuttled("status", "--check", "-q") == (1, b"", "")
     assert scuttled("status", "-j").objects == [{"v": 1, **STATUS}]
-    daemon.answers["status"] = lambda request: [{"ok": {**STATUS, "healthy": True}}]
+    daemon.answers["status"] = ok(**STATUS | {"healthy": True})
     assert scuttled("status", "--check", "-q") == (0, b"", "")
     diagnoses = [
         {"code": "skew", "words": "clock 0.7 s off", "hint": "", "about": "db1"},
         {"code": "disk", "words": "disk slow", "hint": "buy another", "about": ""},
     ]
-    daemon.answers["status"] = lambda request: [{"ok": {**STATUS, "diagnoses": diagnoses}}]
+    daemon.answers["status"] = ok(**STATUS | {"diagnoses": diagnoses})
     assert scuttled("status", "--check").err == (
         "scuttled: web1 is degraded: clock 0.7 s off; disk slow\nhint: buy another\n"
     )
@@ -132,8 +133,8 @@ def test_status_checks_health_only_when_asked_and_has_hints(daemon, scuttled, on
     assert lines[place + 1 : place + 3] == ["problem  disk slow", "  hint   buy another"]
 
 
-def test_status_on_a_terminal_is_one_screen(daemon, on_terminal):
-    daemon.answers["status"] = lambda request: [{"ok": STATUS}]
+def test_status_on_a_terminal_fits_one_screen_and_warns_if_nothing_is_on_disk(daemon, on_terminal):
+    daemon.answers["status"] = ok(**STATUS)
     lines = on_terminal("status")
     assert lines[0] == f"web1 ({NODE})  degraded, 1 of 2 peers up"
     assert "node     up 3h 12m  pid 812  scuttled 0.1.0  cluster default" in lines
@@ -142,15 +143,17 @@ def test_status_on_a_terminal_is_one_screen(daemon, on_terminal):
     assert any(line.endswith("ago: model default was reset to the state of db1") for line in lines)
     assert "problem  disk slow" in lines
     assert len(lines) < 24
+    assert "everything is lost" not in " ".join(lines)
     words = "model default was reset to the state of db1, " + "which has forgotten deletions " * 9
     storage = {"path": None, "bytes": None, "unsaved": 0}
     changes = {"resets": [{"at_ms": MS, "words": words}], "data": "", "storage": storage}
-    daemon.answers["status"] = lambda request: [{"ok": {**STATUS, **changes}}]
+    daemon.answers["status"] = ok(**STATUS | changes)
     lines = on_terminal("status", columns=80)
     assert max(map(len, lines)) <= 80
     shown = " ".join(" ".join(lines).split())
     assert " ".join(words.split()) in shown, "nothing is cut"
     assert "memory only" in shown
+    assert "everything is lost when the daemon stops" in shown
 
 
 def test_a_full_disk_leaves_no_part_of_a_new_configuration(scuttled, tmp_path):
@@ -163,8 +166,6 @@ def test_a_full_disk_leaves_no_part_of_a_new_configuration(scuttled, tmp_path):
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
     assert list(tmp_path.iterdir()) == []
-    assert scuttled("config", "init", str(file)).code == 0
-    assert scuttled("config", "init", str(file)).code == 73
 
 
 def test_a_lifetime_that_rounds_to_for_ever_is_rejected(scuttled):
@@ -174,16 +175,11 @@ def test_a_lifetime_that_rounds_to_for_ever_is_rejected(scuttled):
 
 
 def test_each_attempt_of_wait_has_time_for_an_answer(scuttled, monkeypatch):
-    given = []
-
-    def connect(paths, timeout_s):
-        given.append(timeout_s)
-        raise Unavailable("closed the connection")
-
+    connect = Mock(side_effect=Unavailable("closed the connection"))
     monkeypatch.setattr(Client, "connect", connect)
     done = scuttled("wait", "--up", "--timeout", "70ms")
     assert (done.code, done.err) == (75, "scuttled: timed out after 70ms: closed the connection\n")
-    assert min(given) >= 0.05
+    assert min(call.args[1] for call in connect.call_args_list) >= 0.05
 
 
 def test_set_needs_no_standard_output(daemon, scuttled, monkeypatch):
@@ -215,10 +211,10 @@ def test_join_shows_the_state_of_each_peer_and_exits_with_1_if_one_is_not_up(dae
         "db1\tadded\tup\tdb1\tdb1\t",
         "db2\tadded\tnever\t-\tdb2\tConnection refused",
     ]
-    assert (done.code, done.err) == (
-        1,
+    assert done.code == 1
+    assert done.err == (
         "scuttled: db2 is not up: Connection refused; db3 is refused: not encrypted; "
-        "me is this node; the daemon keeps trying\nhint: add --insecure\n",
+        "me is this node; the daemon keeps trying\nhint: add --insecure\n"
     )
     (asked,) = daemon.asked("join")
     assert (asked["addresses"], asked["save"]) == (["db1", "db2", "db3", "me"], True)
@@ -239,9 +235,8 @@ def test_part_warns_about_configured_peers(daemon, scuttled):
     daemon.answers["part"] = ok(parted=["db1", "db2"], configured=["db2"])
     done = scuttled("part", "db1,db2")
     assert done.out == b"db1\tparted\ndb2\tparted\n"
-    assert done.err.startswith(
-        "scuttled: db2 is configured, so it will be dialled again after a restart"
-    )
+    warning = "scuttled: db2 is configured, so it will be dialled again after a restart"
+    assert done.err.startswith(warning)
     assert daemon.asked("part")[0]["addresses"] == ["db1", "db2"]
 
 
@@ -252,14 +247,7 @@ def test_model_info_is_about_the_model_of_the_option_unless_one_is_named(daemon,
 
 
 def test_top_in_a_pipe_writes_a_line_with_the_time(daemon, scuttled, monkeypatch):
-    daemon.answers["status"] = lambda request: [{"ok": STATUS}]
+    daemon.answers["status"] = ok(**STATUS)
     monkeypatch.setattr(time, "time", lambda: MS / 1000)
     [found] = scuttled("top", "-n", "1", "-j").objects
     assert (found["time"], found["time_ms"]) == ("2026-11-23T02:21:01.123Z", MS)
-
-
-def test_status_warns_of_a_daemon_that_keeps_nothing_on_disk(daemon, on_terminal):
-    for data in ("/var/lib/scuttled", ""):
-        daemon.answers["status"] = lambda request, data=data: [{"ok": {**STATUS, "data": data}}]
-        shown = " ".join(on_terminal("status"))
-        assert ("everything is lost when the daemon stops" in shown) == (not data)

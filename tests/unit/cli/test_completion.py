@@ -45,7 +45,7 @@ def test_commands_options_and_choices_complete(tab):
         assert tab(f"scuttled {line}") == words
 
 
-def test_keys_complete_as_they_are_and_in_patterns_as_what_means_them(daemon, tab):
+def test_keys_complete_literally_and_are_escaped_in_patterns(daemon, tab):
     odd = ("my key", "a:b:$c", "x*y", "new\nline", "dir/", "e=f", "e\\f", "bad\x1b[31m")
     fill(daemon, "svc/web", "svc/db", *odd)
     for line, words in (
@@ -65,6 +65,19 @@ def test_keys_complete_as_they_are_and_in_patterns_as_what_means_them(daemon, ta
         ("get bad", []),
     ):
         assert (line, tab(f"scuttled {line}")) == (line, words)
+
+
+def test_models_operations_and_events_complete(daemon, scuttled, tab):
+    daemon.node.ok("model_create", model="tags", type="set")
+    daemon.node.set("xy", model="other")
+    for event in ("deployed", "de/ep", "back\\*"):
+        assert scuttled("emit", event, "v1").code == 0
+    assert tab("scuttled model info t") == tab("scuttled get -m t") == ["tags"]
+    assert tab("scuttled -m other get x") == ["xy"]
+    assert tab("scuttled call -m tags a") == ["add"]
+    assert tab("scuttled on de") == ["de/ep", "deployed"]
+    assert tab("scuttled emit b") == ["back\\*"]
+    assert tab("scuttled on b") == ["back\\\\*"]
 
 
 def test_no_shell_runs_the_text_of_a_key_that_completes_in_quotes(daemon, tab):
@@ -87,7 +100,7 @@ def test_many_keys_are_folded_at_the_next_slash(daemon, tab):
     assert tab("scuttled get w") == []
 
 
-def test_zsh_and_fish_get_whole_words_and_their_help(daemon, tab):
+def test_zsh_and_fish_get_whole_arguments_with_descriptions(daemon, tab):
     fill(daemon, "a,b:c d")
     for shell in ("zsh", "fish"):
         assert tab("scuttled get 'a,b:c", shell) == ["a,b:c d"]

@@ -90,35 +90,21 @@ def test_other_commands_do_the_same_without_click(outcome, line):
         assert outcome(*line.split()) == usual
 
 
-@pytest.mark.parametrize(
-    ("line", "is_usual"),
-    [
-        ("get svc/web -j --default none", True),
-        ("set -m notes svc/web -", True),
-        ("del svc/web svc/db --yes", True),
-        ("ls --count svc/", True),
-        ("set svc/web up --ttl 30s", True),
-        ("-m notes -j get svc/web", True),
-        ("set svc/web up --ttl 30", False),
-        ("ls --limit 5", True),
-        ("ls --limit 0", False),
-        ("ls --limit", False),
-        ("-j model create tags --type set", True),
-        ("model create", False),
-        ("model", False),
-        ("completion tcsh", False),
-        ("status -v", False),
-        ("ls --cou", False),
-        ("get --help", False),
-        ("get -- svc/web", False),
-        ("get -jl svc/web", False),
-        ("set svc/web", True),
-        ("set", False),
-    ],
-)
-def test_command_lines_that_are_not_certain_are_left_to_click(daemon, scuttled, line, is_usual):
+def test_only_command_lines_that_are_not_certain_are_left_to_click(daemon, scuttled):
+    usual = (
+        *("get svc/web -j --default none", "-m notes -j get svc/web"),
+        *("set svc/web", "set -m notes svc/web -", "set svc/web up --ttl 30s"),
+        *("del svc/web svc/db --yes", "ls --count svc/", "ls --limit 5"),
+        "-j model create tags --type set",
+    )
+    uncertain = (
+        *("get --help", "get -- svc/web", "get -jl svc/web", "set", "set svc/web up --ttl 30"),
+        *("ls --limit 0", "ls --limit", "ls --cou"),
+        *("model", "model create", "completion tcsh", "status -v"),
+    )
     with mock.patch("scuttled.cli.cli.invoke", return_value=99):
-        assert (scuttled(*line.split()).code != 99) == is_usual
+        left = [line for line in (*usual, *uncertain) if scuttled(*line.split()).code == 99]
+    assert left == [*uncertain]
 
 
 def test_a_group_is_a_function_without_parameters_and_a_command_may_have_more_options(monkeypatch):

@@ -68,7 +68,7 @@ def test_nodes_have_a_private_directory_also_where_paths_are_long(tmp_path, monk
     assert not home.exists()
 
 
-def test_a_step_is_an_object_a_line_or_a_picture(capfdbinary):
+def test_a_step_is_reported_as_json_as_a_line_or_with_bars(capfdbinary):
     shown = {}
     for form in ("json", "plain", "table"):
         report = Demo([None] * 3, Settings({"SCUTTLED_OUTPUT": form}), 0.0)

@@ -19,13 +19,7 @@ from support.scripted_daemon import ok
 from scuttled.cli import machine_checks as machine
 from scuttled.cli import network_checks as network
 from scuttled.cli.commands.doctor import in_order
-from scuttled.cli.machine_checks import (
-    CheckContext,
-    Symptom,
-    command_of,
-    other_socket,
-    restart_hint,
-)
+from scuttled.cli.machine_checks import CheckContext, Symptom, restart_hint
 from scuttled.cli.network_checks import Attempt
 from scuttled.cli.settings import Settings
 from scuttled.config.settings import Config
@@ -230,6 +224,12 @@ def test_a_node_that_peers_cannot_dial_is_reported(monkeypatch):
 
 
 def test_the_reason_why_a_port_is_not_free_is_reported(monkeypatch):
+    def findings(listen, error, holder, no_daemon):
+        monkeypatch.setattr(network, "_bind", lambda address: error)
+        monkeypatch.setattr(network, "holder_of", lambda port: holder)
+        config = Config(name="a", data=Path("/s"), socket="/c", listen=listen)
+        return [*map(text, network.listener(CheckContext({}, config, no_daemon=no_daemon)))]
+
     for listen, error, holder, expected in (
         (OWN, 0, None, "ok "),
         (OWN, errno.EADDRINUSE, (77, "nginx"), f"{OWN} is in use by nginx (pid 77)"),
@@ -239,23 +239,12 @@ def test_the_reason_why_a_port_is_not_free_is_reported(monkeypatch):
         ("10.0.0.1", errno.EADDRNOTAVAIL, None, "10.0.0.1: this machine does not have"),
         ("0.0.0.0:80", errno.EACCES, None, "Permission denied"),
     ):
-        monkeypatch.setattr(network, "_bind", lambda address, error=error: error)
-        monkeypatch.setattr(network, "holder_of", lambda port, holder=holder: holder)
-        config = Config(name="a", data=Path("/s"), socket="/c", listen=listen)
-        [found] = network.listener(CheckContext({}, config, no_daemon=Unavailable("")))
-        assert expected in text(found)
-
-
-def test_a_taken_port_is_reported_if_systemd_holds_the_control_socket(monkeypatch):
-    """Clients then wait for a daemon that can't start."""
-    monkeypatch.setattr(network, "_bind", lambda address: errno.EADDRINUSE)
-    config = Config(name="a", data=Path("/s"), socket="/c", listen=OWN)
-    scene = CheckContext({}, config, no_daemon=TimedOut(""))
-    monkeypatch.setattr(network, "holder_of", lambda port: (77, "nginx"))
-    [found] = network.listener(scene)
-    assert "is in use by nginx (pid 77)" in text(found)
-    monkeypatch.setattr(network, "holder_of", lambda port: (78, "scuttled"))
-    assert not [*network.listener(scene)], "it may be the daemon itself, which hangs"
+        # If systemd holds the control socket, clients time out on a daemon that can't start.
+        for no_daemon in (Unavailable(""), TimedOut("")):
+            [found] = findings(listen, error, holder, no_daemon)
+            assert expected in found
+    hangs = findings(OWN, errno.EADDRINUSE, (78, "scuttled"), TimedOut(""))
+    assert not hangs, "it may be the daemon itself"
 
 
 # -- this machine
@@ -368,14 +357,14 @@ def test_the_restart_hint_kills_only_processes_of_scuttled():
             process.communicate()
         assert hint.startswith(f"kill {process.pid}; ") == kills
         assert hint.endswith(" /bin/scuttled 'a b'") == kills
-    assert command_of(2**22 + 1) == []  # above the highest pid there is
+    assert machine.command_of(2**22 + 1) == []  # above the highest pid there is
     assert "kill" not in restart_hint(2**22 + 1)
 
 
 def test_the_hint_for_another_socket_is_taken_from_its_command_line():
-    found = other_socket(["python3", "scuttled", "serve", "--socket", "/run/my sock", "--memory"])
-    assert found == "scuttled doctor --socket '/run/my sock'"
-    assert "ss -lxp" in other_socket(["scuttled", "serve"])
+    command = ["python3", "scuttled", "serve", "--socket", "/run/my sock", "--memory"]
+    assert machine.other_socket(command) == "scuttled doctor --socket '/run/my sock'"
+    assert "ss -lxp" in machine.other_socket(["scuttled", "serve"])
 
 
 def test_a_user_without_a_daemon_checks_the_state_of_the_service(tmp_path, monkeypatch):

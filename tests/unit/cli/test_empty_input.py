@@ -16,6 +16,7 @@ from scuttled.errors import UsageError
 TEXT = {"default"}  # of `get`: what to give instead, and nothing is something
 BLANK = ("", " ", "\t\n")
 UNSET = "(unset variable?)"
+EMPTY = "^empty value .* for {} " + re.escape(UNSET)
 # Enough arguments, so that nothing else is missing.
 ARGUMENTS = {
     **{"set": ["k", "v"], "get": ["k"], "del": ["k"], "call": ["size"], "emit": ["e"]},
@@ -78,13 +79,9 @@ def test_empty_settings_are_ignored_except_data_and_socket(scuttled, monkeypatch
                 assert load({setting.variable: value}).config == default
                 assert load({}, flags={setting.word: value}).config == default
                 continue
-            with pytest.raises(
-                UsageError, match=f"^empty value .* for {setting.variable} {re.escape(UNSET)}"
-            ):
+            with pytest.raises(UsageError, match=EMPTY.format(setting.variable)):
                 load({setting.variable: value})
-            with pytest.raises(
-                UsageError, match=f"^empty value .* for {setting.flag} {re.escape(UNSET)}"
-            ):
+            with pytest.raises(UsageError, match=EMPTY.format(setting.flag)):
                 load({}, flags={setting.word: value})
     for text in (",", ", ,", ("", "")):
         assert load({}, flags={"peers": text}).config.peers == ()

@@ -2,18 +2,16 @@
 
 import re
 import shlex
-from pathlib import Path
+from itertools import takewhile
 
 import click
 import pytest
-from support.examples import examples, examples_of
+from support.examples import DOCS, examples, examples_of
 
 from scuttled.cli.cli import COMMANDS, cli
 from scuttled.cli.commands import help
 from scuttled.cli.commands.help import COLUMNS, README, text, topics
 from scuttled.errors import StorageError
-
-DOCS = Path(__file__).parents[3] / "scuttled" / "docs"
 
 
 def test_every_page_is_a_topic_and_links_are_shown_as_commands():
@@ -152,12 +150,11 @@ def parse(command, words, parent=None):
         parse(child, rest, ctx)
 
 
+OPERATORS = ("&&", "||", "|", "<", ">", ">>", "&")
+
+
 def commands_in(line):
     words = shlex.split(line.replace("$(", " ").replace(")", " "), comments=True)
     for start, word in enumerate(words):
         if word == "scuttled":
-            rest = words[start + 1 :]
-            ends = [
-                rest.index(stop) for stop in ("&&", "||", "|", "<", ">", ">>", "&") if stop in rest
-            ]
-            yield rest[: min(ends, default=len(rest))]
+            yield [*takewhile(lambda word: word not in OPERATORS, words[start + 1 :])]

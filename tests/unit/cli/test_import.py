@@ -106,9 +106,8 @@ def test_an_export_with_any_bit_changed_or_missing_is_rejected(whole):
 
 
 def test_the_error_names_the_damage_of_an_export():
-    header, first, second, end = exported({"a": ("text", b"1"), "b": ("text", b"2")}).splitlines(
-        keepends=True
-    )
+    whole = exported({"a": ("text", b"1"), "b": ("text", b"2")})
+    header, first, second, end = whole.splitlines(keepends=True)
     changed = first.replace(b'"1"', b'"7"')
     assert "line 4: wrong checksum" in refusal(header + changed + second + end)
     assert "line 3: expected 2 keys, found 1" in refusal(header + second + end)
@@ -200,7 +199,7 @@ def test_every_format_is_read_in_every_encoding(content):
     assert values(text.replace("1:5", "zürich €").encode("cp1252")).keys() == held.keys()
 
 
-def test_numbers_line_ends_quotes_and_inner_byte_order_marks():
+def test_numbers_quotes_and_line_ends_are_kept_and_byte_order_marks_dropped():
     numbers = "[1234567890123456789, 1.50, 0.1234567890123456789, -1E5, 1e300, 0.1]"
     for content, found in {
         f'[{{"key":"ids","value":{numbers}}}]'.encode(): {"ids": numbers.replace(" ", "").encode()},
@@ -246,10 +245,8 @@ def test_the_time_to_read_a_file_is_proportional_to_its_size():
     count = 100_000
     assert len(values(b"".join(b'{\n"key":"%d","value":""}\n' % n for n in range(count)))) == count
     assert "line 1: unclosed quote" in refusal(b"A='1\n" + b'B="2"\n' * count)
-    assert values(b"A='1\n" + b'B="2"\n' * 3 + b'\'"\n3"\nC=4') == {
-        "A": b'1\nB="2"\nB="2"\nB="2"\n\n3',
-        "C": b"4",
-    }
+    closed = b"A='1\n" + b'B="2"\n' * 3 + b'\'"\n3"\nC=4'
+    assert values(closed) == {"A": b'1\nB="2"\nB="2"\nB="2"\n\n3', "C": b"4"}
 
 
 def test_json_objects_of_other_programs_are_read():
@@ -379,7 +376,7 @@ def test_an_invalid_import_is_rejected_without_a_daemon(scuttled):
         assert (done.code, words in done.err) == (code, True), done.err
 
 
-def test_the_hint_is_the_user_s_command_with_one_more_option(scuttled, tmp_path):
+def test_the_hint_repeats_the_command_with_one_more_option(scuttled, tmp_path):
     file = tmp_path / "my keys"
     file.write_bytes(exported({"a": ("text", b"1")}).replace(b'"1"', b'"2"'))
     done = scuttled("-m", "staging", "import", "--dry-run", "--", str(file))

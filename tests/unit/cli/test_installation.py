@@ -9,13 +9,7 @@ from pathlib import Path
 import pytest
 
 from scuttled.cli.commands import install as installation
-from scuttled.cli.commands.install import (
-    CHANGED,
-    configuration_page,
-    put,
-    system_layout,
-    user_layout,
-)
+from scuttled.cli.commands.install import CHANGED, put, system_layout, user_layout
 from scuttled.errors import CantCreate
 
 STARTED = Path("/opt/scuttled/bin/scuttled")
@@ -32,8 +26,10 @@ def test_files_are_installed_where_systemd_man_and_shells_look(tmp_path, monkeyp
         "/usr/local/share/man/man1/scuttled.1",
         "/usr/local/share/man/man5/scuttled.toml.5",
         "/usr/local/share/bash-completion/completions/scuttled",
+        "/etc/fish/completions/scuttled.fish",  # where fish looks without XDG_DATA_DIRS
         "/etc/scuttled/scuttled.toml",
     }
+    assert system_layout(Path("/usr")).fish == Path("/usr/share/fish/vendor_completions.d")
     environ = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": "/xdg", "XDG_DATA_HOME": "relative"}
     places = {str(path) for path in installation.files(user_layout(None, environ), STARTED)}
     assert places >= {
@@ -78,7 +74,7 @@ Name of this node.
 State directory.
 .SH FILES
 """
-    assert shown in configuration_page(template)
+    assert shown in installation.configuration_page(template)
 
 
 def test_a_unit_starts_the_program_that_installed_it():
@@ -136,11 +132,6 @@ def test_the_hint_after_missing_permission_is_not_the_command_that_failed(monkey
         assert ("install --user" in failure.value.hint) is helps
 
 
-def test_fish_completions_are_where_fish_looks_without_xdg_data_dirs():
-    assert system_layout(None).fish == Path("/etc/fish/completions")
-    assert system_layout(Path("/usr")).fish == Path("/usr/share/fish/vendor_completions.d")
-
-
 def test_a_program_in_the_cache_of_a_tool_is_rejected(tmp_path):
     for environment, marked, tool in (
         ("home/.cache/uv/archive-v0/eRdH", "", "uv tool install"),  # uvx
@@ -163,8 +154,11 @@ def test_a_program_in_the_cache_of_a_tool_is_rejected(tmp_path):
 
 
 @pytest.fixture
-def install(scuttled, monkeypatch):
+def install(scuttled, monkeypatch, tmp_path):
     monkeypatch.setattr(installation, "called_program", lambda: STARTED)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", f"{tmp_path}/config")
+    monkeypatch.delenv("XDG_DATA_HOME", raising=False)
     return lambda *args: scuttled("install", *args)
 
 
@@ -205,8 +199,6 @@ def test_enabled_units_are_not_removed(install, tmp_path):
 
 
 def test_a_terminal_shows_each_path_and_the_next_command(install, tmp_path, monkeypatch):
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("XDG_CONFIG_HOME", f"{tmp_path}/config")
     monkeypatch.setenv("SCUTTLED_OUTPUT", "table")
     done = install("--user")
     assert f"created   {tmp_path}/config/systemd/user/scuttled.service\n" in done.out.decode()
@@ -293,10 +285,9 @@ def test_a_damaged_or_forged_ledger_removes_nothing(tmp_path):
         assert (tmp_path / "etc" / "a").exists()
 
 
-def test_units_are_not_installed_for_a_program_in_a_cache(scuttled, tmp_path, monkeypatch):
+def test_units_are_not_installed_for_a_program_in_a_cache(install, tmp_path, monkeypatch):
     program = tmp_path / ".cache" / "uv" / "x" / "bin" / "scuttled"
     monkeypatch.setattr(installation, "called_program", lambda: program)
-    monkeypatch.setenv("HOME", str(tmp_path))
-    done = scuttled("install", "--user")
+    done = install("--user")
     assert (done.code, "units fail once that is cleaned" in done.err) == (73, True)
     assert list(tmp_path.iterdir()) == []

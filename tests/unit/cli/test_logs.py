@@ -31,7 +31,7 @@ def test_a_pipe_gets_columns_and_json_objects(scuttled):
     assert b"\x1b" not in scuttled("logs", "-j").out
 
 
-def test_a_terminal_gets_dates_of_old_lines_and_no_commands(daemon, scuttled, monkeypatch):
+def test_a_terminal_gets_dates_of_old_lines_and_no_escapes(daemon, scuttled, monkeypatch):
     monkeypatch.setenv("SCUTTLED_OUTPUT", "table")
     monkeypatch.setattr(output, "width", lambda: 80)
     monkeypatch.setattr(time, "time", lambda: MS / 1000 + 7 * 86_400)
@@ -58,20 +58,16 @@ def test_hints_explain_an_empty_log_and_missing_debug_lines(daemon, scuttled):
     daemon.answers["log_lines"] = ok(lines=[UP], cursor="r.2", level="debug")
     assert scuttled("logs", "--level", "debug").err == ""
     daemon.answers["log_lines"] = ok(lines=[], cursor="r.0", level="info")
-    assert scuttled("logs", "--level", "error") == (
-        0,
-        b"",
-        "nothing was logged at level error or above\n",
-    )
+    hint = "nothing was logged at level error or above\n"
+    assert scuttled("logs", "--level", "error") == (0, b"", hint)
     assert scuttled("logs", "-n", "0") == (0, b"", "")
 
 
 def test_a_new_level_is_reported_with_its_duration(daemon, scuttled):
     words = "scuttled: log level: info -> debug, until scuttled reload or a restart\n"
     assert scuttled("logs", "--set-level", "debug") == (0, b"", words)
-    assert scuttled("logs", "--set-level", "info").err == (
-        "scuttled: the log level is already info\n"
-    )
+    done = scuttled("logs", "--set-level", "info")
+    assert done.err == "scuttled: the log level is already info\n"
     change = {"v": 1, "setting": "log.level", "old": "info", "new": "error"}
     assert scuttled("logs", "--set-level", "error", "-j").objects == [change]
     assert daemon.asked("log_lines") == []
@@ -84,9 +80,8 @@ def test_a_followed_log_resumes_after_its_last_line_and_reports_missed_ones(daem
     done = scuttled("logs", "-f", "-n", "1", "--no-reconnect")
     assert done.code == 69
     assert done.out.endswith(b"\tlate\n")
-    assert done.err.startswith(
-        "scuttled: missed 1,234 lines, which arrived faster than they were read"
-    )
+    warning = "scuttled: missed 1,234 lines, which arrived faster than they were read"
+    assert done.err.startswith(warning)
     assert daemon.asked("log_follow")[0]["after"] == "r.2"
     missed = scuttled("logs", "-f", "-q", "-j", "--no-reconnect").objects
     assert [line.get("missed") for line in missed] == [None, None, 1234]

@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from scuttled.cli import formatting, output, progress
-from scuttled.cli.progress import Progress
 from scuttled.cli.settings import Settings
 from scuttled.errors import DataError
 
@@ -75,18 +74,18 @@ def test_a_table_has_colour_only_if_styles_are_given():
 
 
 def test_a_progress_bar_is_shown_only_on_a_terminal_after_a_while(monkeypatch):
-    quiet_s = progress._QUIET_S
     for is_terminal, is_quiet, after_s, has_bar in (
-        (True, False, -1, True),
-        (True, True, -1, False),
-        (False, False, -1, False),
-        (True, False, quiet_s, False),
+        (True, False, 1, True),
+        (True, True, 1, False),
+        (False, False, 1, False),
+        (True, False, 0.1, False),
     ):
-        stderr, settings = io.StringIO(), Settings({})
+        stderr, settings, clock = io.StringIO(), Settings({}), mock.Mock(return_value=0)
         stderr.isatty = mock.Mock(return_value=is_terminal)
         settings.quiet = is_quiet
         monkeypatch.setattr(sys, "stderr", stderr)
-        monkeypatch.setattr(progress, "_QUIET_S", after_s)
-        with Progress("importing", 10, settings) as bar:
+        monkeypatch.setattr(progress, "time", mock.Mock(monotonic=clock))
+        with progress.Progress("importing", 10, settings) as bar:
+            clock.return_value = after_s
             assert list(bar.over([b"12345", b"67890"])) == [b"12345", b"67890"]
         assert (stderr.getvalue() != "", "importing" in stderr.getvalue()) == (has_bar, has_bar)

@@ -9,6 +9,7 @@ import signal
 import stat
 from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from support.unprivileged import unprivileged
@@ -66,7 +67,7 @@ def test_an_invalid_option_is_rejected_before_the_file_is_written(scuttled, temp
     link.symlink_to(template)
     for to, args, words in (
         ("out", ["--mode", "rw"], "'rw' is not a file mode: write it like 0640"),
-        ("out", ["--owner", "nobody here"], "invalid --owner 'nobody here': no such user"),
+        ("out", ["--owner", "no one"], "invalid --owner 'no one': no such user"),
         ("out", ["--owner", "0:none"], "invalid --owner '0:none': no such group"),
         ("out", ["--owner", ":4294967295"], "':4294967295' (largest id: 4294967294)"),
         ("out", ["--settle", "5"], "'5' is not a duration"),
@@ -187,11 +188,8 @@ def mounted(path, monkeypatch):
             raise OSError(errno.EBUSY, "Device or resource busy")
         replace(source, target)
 
-    def refuse_link(source, target):
-        raise OSError(errno.EXDEV, "Invalid cross-device link")
-
     monkeypatch.setattr(os, "replace", refuse)
-    monkeypatch.setattr(os, "link", refuse_link)
+    monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EXDEV, "Cross-device link")))
     return path
 
 
@@ -235,9 +233,7 @@ def test_a_temporary_folder_that_others_can_write_to_is_rejected(tmp_path, monke
         rendered_file._own_folder()
 
 
-def test_a_folder_that_stays_locked_is_an_error_unless_a_daemon_keeps_its_state_there(
-    path, make, monkeypatch
-):
+def test_a_locked_folder_is_an_error_unless_it_is_a_state_directory(path, make, monkeypatch):
     monkeypatch.setattr(rendered_file, "_LOCK_S", 0.05)
     with ExitStack() as stack:
         folder = os.open(path.parent, os.O_RDONLY)
@@ -251,11 +247,7 @@ def test_a_folder_that_stays_locked_is_an_error_unless_a_daemon_keeps_its_state_
 
 def test_a_forbidden_change_of_owner_has_a_hint(path, make, monkeypatch):
     path.write_text("old")
-
-    def refuse(path, uid, gid):
-        raise PermissionError(errno.EPERM, "Operation not permitted")
-
-    monkeypatch.setattr(os, "chown", refuse)
+    monkeypatch.setattr(os, "chown", Mock(side_effect=PermissionError(errno.EPERM, "No")))
     with pytest.raises(CantCreate, match="only root may change its owner to 12345:") as caught:
         make(uid=12345).put(b"new")
     owner = parse_owner(caught.value.hint.split()[1])

@@ -8,27 +8,28 @@ import threading
 
 import pytest
 from support.scripted_daemon import MS, rev
+from support.waiting import PATIENCE_S
 
 from scuttled.cli.files import read_piece
 from scuttled.cli.following import DeferredSignals
 from scuttled.errors import Exit, Stopped
 from scuttled.runtime import children
 
-PATIENCE_S = 120.0
 
-
-def follow(idle):
+def follow(idle, sender):
     signals = DeferredSignals()
     with signals.installed():
+        sender.start()
         signals.wait_for(idle.fileno())
 
 
-def read(idle):
+def read(idle, sender):
     def stop(number, frame):
         raise Stopped(number)
 
     before = signal.signal(signal.SIGTERM, stop)
     try:
+        sender.start()
         read_piece(idle, "standard input", 1)
     finally:
         signal.signal(signal.SIGTERM, before)
@@ -42,11 +43,9 @@ def test_a_signal_that_interrupts_no_system_call_ends_the_wait(wait):
     sender = threading.Timer(  # by then it waits
         0.3, lambda: signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
     )
-    with open(reader, "rb") as idle:
-        end.start()
-        sender.start()
-        with pytest.raises((Exit, Stopped)):
-            wait(idle)
+    end.start()
+    with open(reader, "rb") as idle, pytest.raises((Exit, Stopped)):
+        wait(idle, sender)  # which starts it once the handler is installed
     assert end.is_alive(), "the wait ended only with its input"
     end.cancel()
     os.close(writer)

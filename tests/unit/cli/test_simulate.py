@@ -1,9 +1,9 @@
 """`scuttled simulate`, as far as it is not the experiments themselves."""
 
-import subprocess
 import sys
 
 import pytest
+from support.programs import run_program
 
 from scuttled.errors import CantCreate
 from scuttled.simulation import trial
@@ -17,16 +17,15 @@ sys.modules.update(dict.fromkeys(["numpy", "matplotlib", "trio"]))
 from scuttled.__main__ import main
 main()
 """
-    command = [sys.executable, "-c", script, "simulate", *args]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    lines = [line.split("\t") for line in done.stdout.splitlines()]
+    code, out, err = run_program(sys.executable, "-c", script, "simulate", *args)
+    assert code == 0, err
+    lines = [line.split("\t") for line in out.splitlines()]
     assert {len(line) for line in lines} == {3}
     assert dict((name, theory) for name, _, theory in lines)["updates to a node"] == "7"
-    assert scuttled("simulate", *args).out.decode() == done.stdout
+    assert scuttled("simulate", *args).out.decode() == out
     [fields] = scuttled("simulate", *args, "-j").objects
     assert fields["nodes"] == 8
-    assert fields["verdict"] in done.stderr
+    assert fields["verdict"] in err
     assert "seed 3" in fields["verdict"]
 
 

@@ -20,7 +20,7 @@ def template(tmp_path):
 
 @pytest.fixture
 def render(daemon, template):
-    """Render a template with these keys."""
+    """Render the template with these keys, after giving it a new source if there is one."""
     daemon.put("svc/db/1", b"10.0.0.3:5432")
     daemon.put("svc/web/2", b"10.0.0.2:80")
     daemon.put("svc/web/1", b"10.0.0.1:80")
@@ -28,16 +28,13 @@ def render(daemon, template):
     daemon.put("null", b"null", "json")
     daemon.put("logo", b"\x89PNG", "bytes")
 
-    def text(source):
-        Path(template.path).write_text(source)
-        return rendered(daemon, template).decode("utf-8", "surrogateescape")
+    def text(source=None):
+        if source is not None:
+            Path(template.path).write_text(source)
+        with Client.connect([daemon.path]) as client:
+            return template.render(client).decode("utf-8", "surrogateescape")
 
     return text
-
-
-def rendered(daemon, template):
-    with Client.connect([daemon.path]) as client:
-        return template.render(client)
 
 
 def test_a_template_reads_the_state(render):
@@ -87,10 +84,7 @@ def test_an_error_in_a_template_names_its_line(render, tmp_path):
         ('{% include "inner.j2" %}', "inner.j2:2: 'nope' is undefined"),
         ('{% if not keys("x/") %}\n{{ fail("none left") }}{% endif %}', "t.j2:2: none left"),
         ('{{ names("svc") }}', "t.j2:1: invalid prefix in names('svc'): it must end in /"),
-        (
-            '{{ get("k", model="_members") }}',
-            "t.j2:1: templates cannot read the system model _members",
-        ),
+        ('{{ get("k", model="_x") }}', "t.j2:1: templates cannot read the system model _x"),
     ):
         (tmp_path / "inner.j2").write_text("\n{{ nope }}")
         with pytest.raises(DataError) as caught:
@@ -103,38 +97,34 @@ def test_a_missing_model_is_an_error_of_the_template(daemon, render, template):
     daemon.answers["list"] = lambda request: [error(1, f"no model '{request['model']}'")]
     with pytest.raises(DataError, match=f"{template.path}:1: no model 'flet'"):
         render('{{ keys("svc/", model="flet") }}')
-    Path(template.path).write_text('{{ get("k") }}')
     daemon.answers["get"] = lambda request: [HANG_UP]
     with pytest.raises(Unavailable):
-        rendered(daemon, template)
+        render('{{ get("k") }}')
 
 
-def test_a_missing_or_binary_template_is_an_error(daemon, template):
+def test_a_missing_or_binary_template_is_an_error(render, template):
     Path(template.path).write_bytes(b"\n\xff")
     with pytest.raises(DataError, match=f"{template.path}:2: not UTF-8"):
-        rendered(daemon, template)
+        render()
     Path(template.path).unlink()
     with pytest.raises(NoInput, match=r"cannot read .*: no such file"):
-        rendered(daemon, template)
+        render()
     with pytest.raises(NoInput, match=r"cannot read .*: no such file"):
         StateTemplate(template.path, model="default", environ={})
 
 
-def test_each_key_is_read_once_and_recorded(daemon, template):
+def test_each_key_is_read_once_and_recorded(daemon, render, template):
     """So a text never holds two values of one key."""
     daemon.put("a*b", b"1")
     daemon.node.ok("model_create", model="fleet", type="map")
-    source = '{{ get("a*b") }}{{ get("a*b") }}{{ keys("svc/") }}{{ keys("x/", model="fleet") }}'
-    Path(template.path).write_text(source)
-    rendered(daemon, template)
+    render('{{ get("a*b") }}{{ get("a*b") }}{{ keys("svc/") }}{{ keys("x/", model="fleet") }}')
     assert template.reads == {"default": {r"a\*b", "svc/"}, "fleet": {"x/"}}
     assert len(daemon.asked("get")) == 1
-    Path(template.path).write_text("")
-    rendered(daemon, template)
+    render("")
     assert template.reads == {}
 
 
-def test_only_what_can_be_watched_is_recorded(daemon, template):
+def test_only_what_can_be_watched_is_recorded(render, template):
     """A name may come from a value that any node can write."""
     for call in (
         'get("k" * 5000)',
@@ -142,38 +132,35 @@ def test_only_what_can_be_watched_is_recorded(daemon, template):
         'get("\\ud800")',
         'get("k", 1, model="a b")',
     ):
-        Path(template.path).write_text(f"{{{{ {call} }}}}")
         with pytest.raises((DataError, UsageError), match=r"invalid|at most"):
-            rendered(daemon, template)
+            render("{{ " + call + " }}")
         assert not any(template.reads.values())
 
 
-def test_a_changed_template_or_include_is_noticed_once(daemon, template, tmp_path):
+def test_a_changed_template_or_include_is_noticed_once(render, template, tmp_path):
     inner = tmp_path / "inner.j2"
     inner.write_text("one")
-    Path(template.path).write_text('{% include "inner.j2" %}')
-    assert rendered(daemon, template) == b"one"
+    assert render('{% include "inner.j2" %}') == "one"
     assert not template.has_news()
     (tmp_path / "new").write_text("two!")
     os.replace(tmp_path / "new", inner)
     assert template.has_news()
     assert not template.has_news()
-    assert rendered(daemon, template) == b"two!"
+    assert render() == "two!"
     assert not template.has_news()
     inner.unlink()
     assert template.has_news()
 
 
-def test_imported_macros_read_current_keys_at_each_rendering(daemon, template, tmp_path):
+def test_imported_macros_read_current_keys_at_each_rendering(daemon, render, template, tmp_path):
     """What an imported template reads is followed, too."""
     macro = "{% macro of(key) %}{{ get(key) }}/{{ size }}{% endmacro %}"
     (tmp_path / "macros.j2").write_text('{% set size = get("size") %}' + macro)
-    source = '{% from "macros.j2" import of %}{{ of("a") }}'
-    Path(template.path).write_text(source)
-    for text in (b"1", b"2"):
-        daemon.put("a", text)
-        daemon.put("size", text)
-        assert rendered(daemon, template) == text + b"/" + text
+    Path(template.path).write_text('{% from "macros.j2" import of %}{{ of("a") }}')
+    for text in "12":
+        daemon.put("a", text.encode())
+        daemon.put("size", text.encode())
+        assert render() == f"{text}/{text}"
         assert template.reads == {"default": {"a", "size"}}
 
 

@@ -53,9 +53,8 @@ def test_rows_with_problems_come_first_in_any_order():
     assert [row.cells[0] for row in shown.rows] == ["e", "f", "d", "g", "h", "a", "b", "c"]
     states = "up refused up silent seen self seen expelled"
     assert [row.cells[1] for row in shown.rows] == states.split()
-    assert [row.note for row in shown.rows[:2]] == [
-        *("why: its clock  hint: NTP", "why: not invited")
-    ]
+    notes = [row.note for row in shown.rows[:2]]
+    assert notes == ["why: its clock  hint: NTP", "why: not invited"]
     assert shown.rows[2].cells[3] == "9 (5s)"
     assert shown.rows[-1].mood == Urgency.PAST
     shown.column, shown.is_reversed = 2, True
@@ -66,7 +65,7 @@ def test_rows_with_problems_come_first_in_any_order():
     assert [row.cells[0] for row in shown.rows] == ["e"]
 
 
-def test_npm_peers_of_one_name_have_no_id_behind_it():
+def test_npm_peers_of_one_name_are_shown_without_ids():
     links = [{**member("npm", "npm", address=f"db{n}:1"), "node": ""} for n in (1, 2)]
     shown = Members(SimpleNamespace(status={"links": links}))
     shown.update()
@@ -143,7 +142,7 @@ STATUS = {
 }
 
 
-def test_the_screen_shows_no_news_while_it_is_paused(daemon):
+def test_lists_do_not_change_while_the_screen_is_paused(daemon):
     daemon.answers["status"] = ok(**STATUS)
     daemon.answers["members"] = ok(members=[member("old", "self")])
 

@@ -27,7 +27,7 @@ LIVE_LINE = "live\t\t\t\t\t\n"
 CLOCKS = {"default": {"9f3ac21b44d0e713.1": 5}}
 
 
-def test_a_gap_and_the_end_of_a_snapshot_are_lines_too(daemon, scuttled):
+def test_a_reset_and_the_end_of_a_snapshot_are_printed(daemon, scuttled):
     daemon.answers["watch"] = lambda request: [{"rows": [RESET, row(1), LIVE]}, {"end": {}}]
     done = scuttled("watch", "--snapshot", "--after", "old")
     assert done.code == 69, "only the client may end a watch"
@@ -42,9 +42,7 @@ def test_a_gap_and_the_end_of_a_snapshot_are_lines_too(daemon, scuttled):
     assert (done.code, done.err) == (0, f"scuttled: starting over: {RESET[4]}\n")
 
 
-def test_a_terminal_gets_a_sentence_with_the_name_of_the_node_or_its_id(
-    daemon, scuttled, monkeypatch
-):
+def test_a_terminal_shows_the_name_of_the_node_or_its_id(daemon, scuttled, monkeypatch):
     monkeypatch.setenv("SCUTTLED_OUTPUT", "table")
     deleted = ["del", "default", "k", "deleted", b"", rev(2), "", "c2", MS + 2]
     daemon.answers["watch"] = lambda request: [{"rows": [row(1), deleted]}]
@@ -61,7 +59,7 @@ def test_a_snapshot_that_was_interrupted_still_ends_with_live(daemon, scuttled):
     assert (first["snapshot"], second["snapshot"], second["after"]) == (True, True, "c1")
 
 
-def test_a_signal_ends_the_search_for_a_key_that_may_have_been_meant(daemon, scuttled):
+def test_a_signal_ends_the_search_for_a_similar_key(daemon, scuttled):
     """A daemon that hangs would otherwise delay Ctrl-C."""
 
     def interrupt(request):
@@ -70,7 +68,7 @@ def test_a_signal_ends_the_search_for_a_key_that_may_have_been_meant(daemon, scu
 
     daemon.answers["get"] = interrupt
     assert scuttled("watch", "key").code == 130
-    assert daemon.requests[-1]["op"] == "get"
+    assert (len(daemon.asked("get")), daemon.asked("tally")) == (1, [])
 
 
 def test_a_resumed_watch_sends_its_cursor_and_clock(daemon, scuttled, tmp_path):
@@ -91,7 +89,7 @@ def test_a_resumed_watch_sends_its_cursor_and_clock(daemon, scuttled, tmp_path):
     assert CursorFile(str(file)).read() == "c1", "after a reset the clock begins again"
 
 
-def test_a_json_cursor_has_the_clock_only_where_it_is_true(daemon, scuttled):
+def test_only_the_last_json_cursor_of_a_frame_has_the_clock(daemon, scuttled):
     daemon.answers["watch"] = lambda request: [{"rows": [row(1), row(2)], "clock": CLOCKS}]
     one, two = scuttled("watch", "-j", "-n", "2").objects
     assert (one["cursor"], two["cursor"]) == ("c1", "c2@default:9f3ac21b44d0e713.1=5")
@@ -132,7 +130,7 @@ def test_the_hint_about_an_invalid_cursor_file_puts_it_aside(scuttled, tmp_path)
     assert done.err.endswith(f"\nhint: mv '{file}' '{file}.old'\n")
 
 
-def test_what_a_killed_run_left_of_a_cursor_file_is_removed(tmp_path):
+def test_the_temporary_cursor_file_of_a_killed_run_is_removed(tmp_path):
     running, killed = (f".[a].{pid}.unfinished" for pid in (os.getppid(), (1 << 22) + 1))
     for name in (running, killed):
         (tmp_path / name).touch()
