@@ -12,9 +12,7 @@ from pathlib import Path
 from support.waiting import PATIENCE_S
 
 SCUTTLED = str(Path(sys.executable).with_name("scuttled"))
-CALL_S = 180.0  # for one command; a test that hangs must end with a word about where
-
-Completed = subprocess.CompletedProcess[bytes]
+CALL_S = 180.0  # for one command; only a hang takes that long
 
 
 def clean_environ(home, **more):
@@ -25,20 +23,13 @@ def clean_environ(home, **more):
     return {**environ, "HOME": str(home), "LC_ALL": "C.UTF-8", "TZ": "UTC", **more}
 
 
-def run_scuttled(*args, env, stdin=None, check=True, prefix=(), cwd=None):
+def run_scuttled(*args, env, stdin=b"", check=True, prefix=(), cwd=None):
     """Run a command to its end. With `check`, any exit code except 0 fails the test."""
+    command = [*prefix, SCUTTLED, *args]
     done = subprocess.run(
-        [*prefix, SCUTTLED, *args],
-        input=b"" if stdin is None else stdin,
-        capture_output=True,
-        env=env,
-        timeout=CALL_S,
-        check=False,
-        cwd=cwd,
+        command, input=stdin, capture_output=True, env=env, timeout=CALL_S, cwd=cwd
     )
-    if check and done.returncode:
-        words = done.stderr.decode(errors="replace")
-        raise AssertionError(f"scuttled {' '.join(args)} exited {done.returncode}: {words}")
+    assert not (check and done.returncode), done
     return done
 
 
@@ -96,18 +87,18 @@ class Tail:
         self.process.kill()
         self.process.__exit__(None, None, None)  # closes its pipes
 
-    def _read(self, timeout_s):
+    def _read(self):
         """Wait for more output. Returns False at its end."""
         poll = select.poll()  # in virtual time, this is VirtualPoll
         poll.register(self.process.stdout, select.POLLIN)
-        assert poll.poll(timeout_s * 1000), f"no line in {timeout_s:g} s, only {self._unread!r}"
+        assert poll.poll(PATIENCE_S * 1000), f"no line in time, only {self._unread!r}"
         data = os.read(self.process.stdout.fileno(), 1 << 20)
         self._unread += data
         return bool(data)
 
-    def line(self, timeout_s=PATIENCE_S):
+    def line(self):
         """Wait for the next line. Returns it without its newline, or "" at the end."""
-        while b"\n" not in self._unread and self._read(timeout_s):
+        while b"\n" not in self._unread and self._read():
             pass
         line, _, self._unread = self._unread.partition(b"\n")
         return line.decode("utf-8", "surrogateescape")
@@ -123,7 +114,7 @@ class Tail:
 
     def rest(self):
         """Return the unread lines once the command has ended by itself. The last must be whole."""
-        while self._read(PATIENCE_S):
+        while self._read():
             pass
         self.process.wait(PATIENCE_S)
         data, self._unread = self._unread, b""

@@ -49,7 +49,7 @@ class Daemon:
 
     # -- its life
 
-    def start(self, *, wait=True):
+    def start(self, *, wait=True, **popen):
         """Start it, always with the same command. With `wait`, return when it answers."""
         assert self.process is None, f"{self.name} is running"
         with self.log_path.open("ab") as log:
@@ -60,10 +60,17 @@ class Daemon:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
+                **popen,
             )
         if wait:
             until(self._answers, f"{self.name} to come up")
         return self
+
+    def fails_to_start(self, code):
+        """Start it, which has to end with this exit code. Returns what it has logged."""
+        before = len(self.log())
+        assert self.start(wait=False).ended() == code, self.log()
+        return self.log()[before:]
 
     def _answers(self):
         assert self.process is not None
@@ -118,6 +125,10 @@ class Daemon:
         """Return everything that it has written to stdout and stderr, in all of its runs."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
+    def wait_for_log(self, text, since=0):
+        """Wait until its log has this text, after the first `since` characters."""
+        until(lambda: text in self.log()[since:], f"{self.name} to log {text!r}")
+
     def close(self):
         """End it, whatever state it is in."""
         process, self.process = self.process, None
@@ -128,10 +139,14 @@ class Daemon:
 
     # -- talking to it
 
-    def cli(self, *args, stdin=None, check=True, env=None, prefix=(), cwd=None):
+    def cli(self, *args, env=None, **how):
         """Run a command against it."""
-        environ = {**self.env, **(env or {})}
-        return run_scuttled(*args, env=environ, stdin=stdin, check=check, prefix=prefix, cwd=cwd)
+        return run_scuttled(*args, env={**self.env, **(env or {})}, **how)
+
+    def run(self, *args, **how):
+        """Run a command that may fail. Returns its exit code, stdout and stderr, as text."""
+        done = self.cli(*args, check=False, **how)
+        return done.returncode, done.stdout.decode(), done.stderr.decode()
 
     def fails(self, code, *args, **how):
         """Run a command that has to exit with this code. Returns its stderr."""
@@ -139,9 +154,9 @@ class Daemon:
         assert done.returncode == code, done
         return done.stderr.decode()
 
-    def text(self, *args, stdin=None):
+    def text(self, *args, **how):
         """Return the output of a command."""
-        return self.cli(*args, stdin=stdin).stdout.decode("utf-8", "surrogateescape")
+        return self.cli(*args, **how).stdout.decode("utf-8", "surrogateescape")
 
     def json(self, *args):
         """Return the output of a command with -j: a list of objects."""
@@ -179,6 +194,10 @@ class Daemon:
         with self.client() as client:
             return client.request(op, **fields)
 
+    def set_many(self, values, model="default"):
+        with self.client() as client:
+            client.set_many(values, model=model)
+
     # -- what it holds
 
     def state(self, model="default"):
@@ -200,6 +219,10 @@ class Daemon:
     def members(self):
         """Return its rows of `members`."""
         return self.ask("members")["members"]
+
+    def of_members(self, field):
+        """Return one field of its rows of `members`, by name."""
+        return {row["name"]: row[field] for row in self.members()}
 
 
 class Fleet:
@@ -263,16 +286,19 @@ class Fleet:
             self.daemon(name, peers=peers, args=ONLY_CONFIGURED, env=env, start=False)
             for name, peers in wiring.items()
         ]
-        for daemon in daemons:
-            daemon.start(wait=False)
-        for daemon in daemons:
-            until(daemon._answers, f"{daemon.name} to come up")
+        self._start_all(daemons)
         pairs = {
             frozenset((name, peer)) for name in wiring for peer in wiring[name] if peer in wiring
         }
         for daemon in daemons:
             daemon.wait("--peers", str(sum(daemon.name in pair for pair in pairs)))
         return daemons
+
+    def _start_all(self, daemons):
+        for daemon in daemons:
+            daemon.start(wait=False)
+        for daemon in daemons:
+            until(daemon._answers, f"{daemon.name} to come up")
 
 
 def free_port():

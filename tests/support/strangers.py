@@ -21,7 +21,6 @@ class Stranger(ByHand):
         self.name = name
         self.node_id = NodeId(os.urandom(8))
         self.source = make_source(self.node_id, 1)
-        self.theirs = None
         self.answers = True  # PINGs
         self._until = time.monotonic() + PATIENCE_S  # PINGs come for ever
 
@@ -30,7 +29,7 @@ class Stranger(ByHand):
         super().say(b"".join(w if isinstance(w, bytes) else codec.encode(w) for w in what))
 
     def greet(self, **changes):
-        """Send a HELLO with these changes, and return the first message of the daemon."""
+        """Send a HELLO with these changes, and read the first message of the daemon."""
         fields = {
             "oldest": PROTOCOL[0],
             "newest": PROTOCOL[1],
@@ -44,16 +43,12 @@ class Stranger(ByHand):
             "began_ms": round(time.time() * 1000),
         }
         self.say(Hello(**{**fields, **changes}))
-        answer = self.heard()
-        assert answer is not None, "closed without a word"
-        if isinstance(answer, Hello):
-            self.theirs = answer
-        return answer
+        assert self.heard() is not None, "closed without a message"
 
-    def open(self, model="default", data_type="map"):
-        """Open a session as a node without data, and read the CLOCK of the daemon."""
-        self.say(ClockMessage(model, data_type, {}, {}, 1))
-        self.until(lambda m: isinstance(m, ClockMessage) and m.model == model)
+    def open(self, model="default"):
+        """Open a session as a node without data, and read up to the CLOCK of the daemon."""
+        self.say(ClockMessage(model, "map", {}, {}, 1))
+        assert any(isinstance(m, ClockMessage) and m.model == model for m in self.rest())
 
     def heard(self):
         """Return the next message, or None once the daemon has closed the connection."""
@@ -62,14 +57,6 @@ class Stranger(ByHand):
         if isinstance(message, Ping) and self.answers:
             self.say(Pong(message.sent_ms, message.wall_ms))
         return message
-
-    def until(self, wanted):
-        """Return the first message for which `wanted` is true."""
-        while True:
-            message = self.heard()
-            assert message is not None, f"{self.name}: closed before the message came"
-            if wanted(message):
-                return message
 
     def last_words(self):
         """Wait until the daemon closes the connection, and return its reason."""

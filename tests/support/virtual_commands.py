@@ -9,7 +9,7 @@ import signal
 import sys
 import tempfile
 from contextlib import ExitStack, contextmanager, suppress
-from subprocess import PIPE
+from subprocess import PIPE, CompletedProcess
 from typing import ClassVar
 from unittest import mock
 
@@ -18,7 +18,7 @@ from greenlet import GreenletExit, greenlet
 
 from scuttled.__main__ import run
 from scuttled.errors import Stopped
-from support.commands import CALL_S, Completed
+from support.commands import CALL_S
 
 real_poll = select.poll
 
@@ -99,13 +99,6 @@ class VirtualPoll:
             self._virtual.add(number)
         else:
             self._real.register(number, events)
-
-    def unregister(self, file):
-        number = file if isinstance(file, int) else file.fileno()
-        if number in self._virtual:
-            self._virtual.remove(number)
-        else:
-            self._real.unregister(number)
 
     def _ready(self):
         connected = VirtualSocket.connected
@@ -248,4 +241,4 @@ def completed(time, args, env, stdin=b""):
     with tempfile.TemporaryFile() as out:  # `watch` polls its stdout
         code = VirtualCommand(time, args, env, io.BytesIO(stdin), out, err).wait()
         out.seek(0)
-        return Completed(list(args), code, out.read(), err.getvalue())
+        return CompletedProcess(list(args), code, out.read(), err.getvalue())

@@ -70,7 +70,7 @@ class VirtualMachine(VirtualEnvironment):
         return self._fleet.time.now_s()
 
     def boot_id(self):
-        return str(self._daemon.boots)
+        return "1"
 
     def machine_marks(self):
         return [self._daemon.name]
@@ -99,7 +99,6 @@ class VirtualMachine(VirtualEnvironment):
 class VirtualDaemon(Daemon):
     """A daemon on a virtual machine, with the methods of a real one."""
 
-    boots = 1
     clock_ahead_s = 0.0
     """How far its wall clock is ahead; may be set at any time."""
     serve_stdin = b""
@@ -109,7 +108,7 @@ class VirtualDaemon(Daemon):
         super().__init__(fleet, name, *args)
         self.rng = random.Random(name)  # goes on over restarts: no id is drawn twice
         self._fleet = fleet
-        self._lines = []
+        self.log_lines = []
         self._machine = None
         self._scope = trio.CancelScope()
         self._code = None
@@ -129,13 +128,13 @@ class VirtualDaemon(Daemon):
             mock.patch.object(logs, "set_up_logging"),
         ):
             done = completed(self._fleet.time, self.args, self.serve_env, self.serve_stdin)
-        self._lines += done.stderr.decode().splitlines()
+        self.log_lines += done.stderr.decode().splitlines()
         if not given:
             self._code = done.returncode
             assert not wait, f"{self.name} ended with {self._code}: {self.log()}"
             return self
         self._machine = VirtualMachine(self._fleet, self)
-        given["say"] = self._lines.append
+        given["say"] = self.log_lines.append
         self.daemon = daemon_module.Daemon(given.pop("loaded"), environment=self._machine, **given)
         speaker = _speaker.set(self)
         try:
@@ -156,8 +155,8 @@ class VirtualDaemon(Daemon):
             except* ScuttledError as group:
                 error = first_error(group)
                 assert isinstance(error, ScuttledError)
-                self._lines.append(f"scuttled: {error.message}")
-                self._lines += [f"hint: {error.hint}"] if error.hint else []
+                self.log_lines.append(f"scuttled: {error.message}")
+                self.log_lines += [f"hint: {error.hint}"] if error.hint else []
                 self._code = error.code
         self._machine = self.daemon = None
 
@@ -210,10 +209,7 @@ class VirtualDaemon(Daemon):
             way.free()
 
     def log(self):
-        return "\n".join(self._lines)
-
-    def note(self, line):
-        self._lines.append(line)
+        return "\n".join(self.log_lines)
 
     @property
     def node(self):
@@ -242,12 +238,9 @@ class VirtualDaemon(Daemon):
         if self.is_running:
             self.kill9()
 
-    def cli(self, *args, stdin=None, check=True, env=None, prefix=(), cwd=None):
-        assert (prefix, cwd) == ((), None), "this needs a process"
-        done = completed(self._fleet.time, args, {**self.env, **(env or {})}, stdin or b"")
-        if check and done.returncode:
-            words = done.stderr.decode(errors="replace")
-            raise AssertionError(f"scuttled {' '.join(args)} exited {done.returncode}: {words}")
+    def cli(self, *args, stdin=b"", check=True, env=None):
+        done = completed(self._fleet.time, args, {**self.env, **(env or {})}, stdin)
+        assert not (check and done.returncode), done
         return done
 
     def begin(self, *args, env=None, stdin=None, **streams):
@@ -301,10 +294,7 @@ class VirtualFleet(Fleet):
             self.addresses[f"n{number}"] = f"10.0.{number // 250}.{number % 250 + 1}:7960"
             peers, args = ["n0"] if number else [], ["--memory", "--insecure"]
             daemons.append(self.daemon(f"n{number}", peers=peers, args=args, start=False))
-        for daemon in daemons:
-            daemon.start(wait=False)
-        for daemon in daemons:
-            until(daemon._answers, f"{daemon.name} to come up")
+        self._start_all(daemons)
         until(self.is_agreed, "all know each other")
         return daemons
 
@@ -416,7 +406,7 @@ class _Log(logging.Handler):
     def emit(self, record):
         daemon = _speaker.get()
         if daemon is not None:
-            daemon.note(f"{record.levelname.lower()} {record.getMessage()}")
+            daemon.log_lines.append(f"{record.levelname.lower()} {record.getMessage()}")
             if record.exc_info and record.levelno >= logging.ERROR:
                 self._bugs.append(f"{record.getMessage()}: {record.exc_info[1]!r}")
 

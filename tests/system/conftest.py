@@ -55,14 +55,14 @@ class Office:
     def cert(self, *args):
         run_scuttled("cert", *args, env=clean_environ(self.folder), cwd=self.folder)
 
-    def daemon(self, name, *peers, args=()):
+    def daemon(self, name, *peers):
         """One with a certificate, which is issued if there is none."""
-        files = {end: self.folder / f"{name}.{end}" for end in ("crt", "key")}
-        if not files["crt"].exists():
+        own = self.folder / name
+        if not own.with_suffix(".crt").exists():
             self.cert("issue", name)
-        tls = ["--tls-ca", f"{self.folder}/ca.crt", "--tls-cert", str(files["crt"])]
-        tls += ["--tls-key", str(files["key"]), "--verify-names"]
-        return self.fleet.daemon(name, peers=peers, args=[*tls, *args])
+        args = ["--tls-ca", f"{self.folder}/ca.crt", "--verify-names"]
+        args += ["--tls-cert", f"{own}.crt", "--tls-key", f"{own}.key"]
+        return self.fleet.daemon(name, peers=peers, args=args)
 
 
 @pytest.fixture

@@ -23,15 +23,10 @@ def serve(fleet, machine, *args, listen="0.0.0.0", peers=""):  # noqa: S104
     return fleet.daemon(machine.name, args=options, prefix=machine.prefix)
 
 
-def addresses(daemon):
-    """Where each member can be dialled, as that daemon knows."""
-    return {row["name"]: row["address"] for row in daemon.members()}
-
-
 def know(daemons, a, b):
     expected = {"a": a and f"{a}:{PORT}", "b": b and f"{b}:{PORT}"}
     for daemon in daemons:
-        until(lambda d=daemon: addresses(d) == expected, f"{daemon.name} to know {expected}")
+        until(lambda d=daemon: d.of_members("address") == expected, f"{expected} at {daemon.name}")
 
 
 def test_a_node_is_dialled_by_ipv4_by_ipv6_and_by_its_link_local_address(fleet, two):
@@ -53,22 +48,20 @@ def test_a_node_is_dialled_by_ipv4_by_ipv6_and_by_its_link_local_address(fleet, 
     assert b.json("status")[0]["offered"] == [f"10.77.0.2:{PORT}", f"[fd77::2]:{PORT}"]
 
 
-def test_machines_with_ipv6_alone_are_linked_as_the_commands_say(fleet, two):
+def test_the_hints_of_invite_link_machines_that_only_have_ipv6(fleet, two):
     cable(two[0], "fd77::1/64", two[1], "fd77::2/64")
     a, b = serve(fleet, two[0]), serve(fleet, two[1], listen="[::]")
-    refused = a.cli("invite", check=False).stderr.decode()
-    assert refused.endswith("\nhint: scuttled serve --listen '[::]'\n")
-    invited = b.cli("invite")
-    line = invited.stdout.decode().strip()
-    assert f"scuttled serve --listen '[::]' --join {line}\n" in invited.stderr.decode()
-    a.cli("join", line)
+    assert a.run("invite")[2].endswith("\nhint: scuttled serve --listen '[::]'\n")
+    _, line, advice = b.run("invite")
+    assert f"scuttled serve --listen '[::]' --join {line.strip()}\n" in advice
+    a.cli("join", line.strip())
     a.wait("--peers", "1")
 
 
 def test_interfaces_that_come_change_and_go_are_noticed(fleet, two):
     a = serve(fleet, two[0])
     b = serve(fleet, two[1], peers="10.77.0.1")
-    assert addresses(a) == {"a": ""}
+    assert a.of_members("address") == {"a": ""}
     eth, other = cable(two[0], "10.77.0.1/24", two[1], "10.77.0.2/24")
     know([a, b], "10.77.0.1", "10.77.0.2")
     two[1].ip(f"addr add 10.77.0.3/24 dev {other}")
@@ -76,7 +69,7 @@ def test_interfaces_that_come_change_and_go_are_noticed(fleet, two):
     two[1].ip(f"addr replace 10.77.0.3/24 dev {other}")  # ...unless the kernel promotes them
     know([a, b], "10.77.0.1", "10.77.0.3")
     two[0].ip(f"link del {eth}")
-    until(lambda: addresses(a)["a"] == "", "a to offer nothing without an interface")
+    until(lambda: a.of_members("address")["a"] == "", "a to offer nothing without an interface")
 
 
 def test_large_values_arrive_where_large_packets_are_dropped(fleet, two):

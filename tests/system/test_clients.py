@@ -3,13 +3,12 @@
 How they outlive a daemon is tested in unit/client and unit/test_aio.py.
 """
 
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from support.event_loops import LOOPS
-from support.waiting import PATIENCE_S
+from support.programs import run_program
 
 from scuttled import aio
 
@@ -97,7 +96,6 @@ else:
 def test_after_a_fork_parent_and_child_get_their_own_answers(shared, model):
     lost = "the request was sent before fork(); its reply goes to the parent"
     for program, said in ((BLOCKING, {"listed", lost}), (IN_A_LOOP, {"done"})):
-        command = [sys.executable, "-c", program + END, shared.socket, model]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
-        assert (done.returncode, set(done.stdout.splitlines())) == (0, said), done.stderr
+        code, out, err = run_program(sys.executable, "-c", program + END, shared.socket, model)
+        assert (code, set(out.splitlines())) == (0, said), err
     assert {"before", "child", "parent"} <= shared.state(model).keys()

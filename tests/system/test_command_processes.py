@@ -8,15 +8,13 @@ import subprocess
 import sys
 import termios
 
-from support.backups import held
+from support.programs import run_program
 from support.waiting import PATIENCE_S, until
 
 
 def shell(daemon, script, *args, cwd=None):
     """(exit code, stdout, stderr) of a script that finds `scuttled` on its PATH."""
-    program = ["bash", "-c", script, "bash", *args]
-    done = subprocess.run(program, env=daemon.env, capture_output=True, timeout=PATIENCE_S, cwd=cwd)
-    return done.returncode, done.stdout, done.stderr
+    return run_program("bash", "-c", script, "bash", *args, env=daemon.env, cwd=cwd)
 
 
 def test_values_pass_unchanged_through_files_and_pipes(shared, model, tmp_path):
@@ -27,20 +25,20 @@ def test_values_pass_unchanged_through_files_and_pipes(shared, model, tmp_path):
         cat value | scuttled set pipe - && scuttled get pipe | cmp value - &&
         mkfifo named && { scuttled export > named & scuttled import -m "$1.copy" named; }
     """
-    said = f"2 keys imported into {model}.copy\n".encode()
-    assert shell(shared, script, model, cwd=tmp_path) == (0, b"", said)
-    assert held(shared, model) == held(shared, f"{model}.copy")
+    message = f"2 keys imported into {model}.copy\n"
+    assert shell(shared, script, model, cwd=tmp_path) == (0, "", message)
+    copied = {key: row[:2] for key, row in shared.state(f"{model}.copy").items()}
+    assert copied == dict.fromkeys(("file", "pipe"), ("bytes", bytes(range(256)) * 2048))
 
 
 def test_a_closed_pipe_ends_a_command_without_an_error(shared, model):
-    with shared.client() as client:
-        client.set_many({f"key/{number:06}": "x" * 50 for number in range(5000)}, model=model)
+    shared.set_many({f"key/{number:06}": "x" * 50 for number in range(5000)}, model=model)
     for command in ("ls -l", "export", "watch --snapshot"):
         script = f"scuttled -m {model} {command} | head -1; exit ${{PIPESTATUS[0]}}"
         code, out, err = shell(shared, script)
-        assert (command, code, out.count(b"\n"), err) == (command, 141, 1, b"")
+        assert (command, code, out.count("\n"), err) == (command, 141, 1, "")
     script = f"yes 'ls --count -m {model}' | scuttled batch | head -1"
-    assert shell(shared, script) == (0, b"5000\n", b"")
+    assert shell(shared, script) == (0, "5000\n", "")
 
 
 def test_an_answer_that_cannot_be_written_exits_with_74(shared):
@@ -52,11 +50,11 @@ def test_an_answer_that_cannot_be_written_exits_with_74(shared):
         words = f"cannot write the output: {reason}"
         for command in ("get k", "watch --snapshot", "export", "ls --help", "--version"):
             code, _, err = shell(shared, f"exec scuttled {command} {redirection}")
-            assert (command, code, err.decode()) == (command, 74, f"scuttled: {words}\n")
+            assert (command, code, err) == (command, 74, f"scuttled: {words}\n")
         script = f"printf 'ls --count\\nset batch v\\n' | scuttled batch {redirection}"
         code, _, err = shell(shared, script)
-        assert (code, reason in err.decode()) == (74, True)
-    assert shared.cli("get", "batch", check=False).returncode == 1, "the batch went on"
+        assert (code, reason in err) == (74, True)
+    assert "batch" not in shared.state(), "the batch went on"
 
 
 def test_a_command_waits_for_a_non_blocking_input(shared, model):
@@ -94,8 +92,8 @@ def test_a_signal_ends_a_command_without_a_message(shared):
         ("on", signal.SIGTERM),
         ("wait --key no-such-key", signal.SIGHUP),
     ):
-        told = {"v": 1, "code": 128 + number, "message": f"ended by {number.name}", "hint": ""}
-        for option, expected in (("-v", []), ("-vj", [told])):
+        error = {"v": 1, "code": 128 + number, "message": f"ended by {number.name}", "hint": ""}
+        for option, expected in (("-v", []), ("-vj", [error])):
             with shared.begin(*command.split(), option) as process:
                 assert process.stderr.readline().startswith(b"scuttled: connected to ")
                 process.send_signal(number)
@@ -112,4 +110,4 @@ def test_a_signal_ends_a_batch_before_an_incomplete_line(shared):
         process.send_signal(signal.SIGINT)
         assert process.wait(PATIENCE_S) == 130
         assert process.stderr.read() == b""
-    assert shared.cli("get", "cut", check=False).returncode == 1
+    assert "cut" not in shared.state()

@@ -12,13 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support.commands import (
-    SCUTTLED,
-    Tail,
-    begin_scuttled,
-    clean_environ,
-    run_scuttled,
-)
+from support.commands import Tail, begin_scuttled, clean_environ, run_scuttled
 from support.waiting import PATIENCE_S, until
 
 STEPS = ["start", "load", "split", "heal", "crash", "done"]
@@ -28,9 +22,8 @@ STEPS = ["start", "load", "split", "heal", "crash", "done"]
 def environ(tmp_path):
     """With another temporary directory, which must be empty and unused at the end."""
     scratch = tempfile.mkdtemp(prefix="scuttled-")  # short: sockets will lie in it
-    path = f"{Path(SCUTTLED).parent}:{os.environ['PATH']}"
     try:
-        yield {**clean_environ(tmp_path), "TMPDIR": scratch, "PATH": path}
+        yield clean_environ(tmp_path, TMPDIR=scratch)
         assert os.listdir(scratch) == []
         assert running_in(scratch) == []
     finally:
@@ -53,13 +46,7 @@ def test_it_prints_its_steps_as_json_and_uses_no_files_of_the_user(environ, tmp_
     config.mkdir(parents=True)
     (config / "scuttled.toml").write_text("this is no TOML")
     (tmp_path / "random.py").write_text("raise SystemExit('not the one you know')")
-    names = (
-        "SCUTTLED_SOCKET",
-        "SCUTTLED_CONFIG",
-        "SCUTTLED_DATA",
-        "STATE_DIRECTORY",
-        "NOTIFY_SOCKET",
-    )
+    names = "SCUTTLED_SOCKET SCUTTLED_CONFIG SCUTTLED_DATA STATE_DIRECTORY NOTIFY_SOCKET".split()
     strange = {name: str(tmp_path / name) for name in names} | {"SCUTTLED_MODEL": "demo"}
     before = sorted(tmp_path.rglob("*"))
     done = run_scuttled("demo", "-j", "--keys", "60", env={**environ, **strange}, cwd=tmp_path)

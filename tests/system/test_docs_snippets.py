@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from support.commands import Tail
 from support.examples import DOCS, examples_of, fenced
+from support.programs import require, run_program
 from support.waiting import PATIENCE_S
 
 from scuttled import Map, StateDirectory
@@ -67,7 +68,7 @@ def test_the_page_shows_the_output_of_its_simulated_run():
     assert [re.split(r"\t+", line) for line in said] == [re.split(" {2,}", line) for line in shown]
 
 
-def test_the_packages_of_this_machine_are_imported(shared):
+def test_the_example_imports_the_packages_of_this_machine(shared):
     """And are found as the page says."""
     if shutil.which("dpkg-query") is None:
         pytest.skip("dpkg-query is missing")
@@ -93,12 +94,9 @@ for (const other of [{}, { verb: "stop" }, { unit: "ssh.service" }, { user: "ada
 
 
 def test_the_polkit_rule_allows_one_user_one_action():
-    if shutil.which("node") is None:
-        assert not os.environ.get("CI"), "node is missing"
-        pytest.skip("node is missing")
+    require("node")
     script = POLKIT % fenced(DOCS / "render.md", "polkit.addRule")
-    done = subprocess.run(["node", "-e", script], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["yes", *["undefined"] * 4]
+    assert run_program("node", "-e", script) == (0, "yes\n" + "undefined\n" * 4, "")
 
 
 @pytest.mark.long
@@ -132,14 +130,6 @@ def test_the_tables_of_the_paper_page_are_those_of_its_runs(tmp_path, experiment
     assert {key: found[key] for key in shown} == shown
 
 
-def run_snippet(home, code, daemon):
-    """Return what it writes to stdout and stderr."""
-    environ = {**os.environ, "SCUTTLED_SOCKET": daemon.socket}
-    command = [sys.executable, "-c", code]
-    done = subprocess.run(command, cwd=home, env=environ, capture_output=True, text=True)
-    return done.stdout, done.stderr
-
-
 def test_the_snippets_print_what_their_pages_say(tmp_path, shared):
     """What runs with asyncio runs with trio, too."""
     runs = {name: snippet for name, snippet in SNIPPETS.items() if snippet[1]}
@@ -147,10 +137,11 @@ def test_the_snippets_print_what_their_pages_say(tmp_path, shared):
     code = code.replace("asyncio.run(main())", "trio.run(main)").replace("asyncio\n", "trio\n")
     runs["jobs.py with trio"] = code, printed
     runs["README.md"] = SNIPPETS["README.md 0"][0], "10.0.0.2:80\n"
+    environ = {**os.environ, "SCUTTLED_SOCKET": shared.socket}
     for name, (code, printed) in runs.items():
         home = tmp_path / name
         home.mkdir()
-        assert run_snippet(home, code, shared) == (printed, ""), name
+        assert run_program(sys.executable, "-c", code, cwd=home, env=environ) == (0, printed, "")
 
 
 class Program(Tail):
@@ -185,7 +176,7 @@ def hub(start, port=0):
     return program, int(program.until(r"port \d+").split()[1])
 
 
-def test_the_two_files_listen_dial_again_save_and_load(tmp_path, start):
+def test_hub_and_shop_reconnect_and_keep_their_state_over_restarts(tmp_path, start):
     first, port = hub(start)
     apples = start("shop.py", port, "apples", 3)
     first.until("apples = 3")
@@ -230,10 +221,10 @@ import trio
 stock = Map("stock", new_author())
 plain: dict[str, object] = dict(stock)
 
-def told(event: UpdateEvent) -> None:
+def show(event: UpdateEvent) -> None:
     print(event.key, event.value is GONE, event.source == stock.id)
 
-stock.on("update", told)
+stock.on("update", show)
 
 async def main(stream: trio.SocketStream) -> bool:
     result: Replicated = await replicate([stock, Log("log", stock.author)], stream, tail=False)

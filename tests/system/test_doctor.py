@@ -24,7 +24,7 @@ def failures(daemon, *args, **how):
     return {check: row for check, row in rows.items() if row["state"] == "fail"}
 
 
-def test_what_is_wrong_is_found_with_and_without_a_running_daemon(fleet, tmp_path):
+def test_problems_are_found_with_and_without_a_running_daemon(fleet, tmp_path):
     file = tmp_path / "f.toml"
     file.write_text('[log]\nlevel = "info"\n')
     a = fleet.daemon("a", args=["--config", str(file)])
@@ -53,7 +53,7 @@ def test_what_is_wrong_is_found_with_and_without_a_running_daemon(fleet, tmp_pat
     assert f"{file}:2: unknown key 'pears'" in found["config"]["words"]
 
 
-def test_a_certificate_near_its_end_is_found_by_status_too(office):
+def test_doctor_and_status_report_a_certificate_that_expires_soon(office):
     office.cert("issue", "a", "--days", "5")
     daemon = office.daemon("a")
     found = failures(daemon)["certificate"]

@@ -1,68 +1,51 @@
 """HTTP of a real daemon, as programs and Prometheus use it."""
 
 import json
-import os
 import re
 import shlex
-import shutil
 import socket
 import ssl
 import subprocess
 import sys
-from http.client import HTTPConnection, HTTPMessage
+from http.client import HTTPConnection
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from support.examples import examples_of, shows
+from support.examples import DOCS, examples_of, shows
 from support.fleet import Fleet
 from support.pki import certificate, written
+from support.programs import require, run_program
 from support.waiting import PATIENCE_S, until
 
-import scuttled
 from scuttled.web.guard import CONNECTIONS_MAX
 
 
-class Answered(NamedTuple):
-    status: int
-    headers: HTTPMessage
-    body: bytes
-
-    @property
-    def json(self):
-        return json.loads(self.body)
-
-    @property
-    def lines(self):
-        return [json.loads(line) for line in self.body.splitlines()]
-
-
-class HttpCaller:
-    def __init__(self, address):
-        self._connection = HTTPConnection(address, timeout=PATIENCE_S)
-
+class HttpCaller(HTTPConnection):
     def __enter__(self):
+        self.timeout = PATIENCE_S
         return self
 
     def __exit__(self, *_):
-        self._connection.close()
+        self.close()
 
-    def ask(self, method, path, body=None, **headers):
-        """A `_` in the name of a header is a `-`."""
+    def begin(self, method, path, body=None, **headers):
+        """Return the response without its body. A `_` in the name of a header is a `-`."""
         named = {name.replace("_", "-"): value for name, value in headers.items()}
-        self._connection.request(method, path, body, named)
-        answer = self._connection.getresponse()
-        return Answered(answer.status, answer.headers, answer.read())
+        self.request(method, path, body, named)
+        return self.getresponse()
+
+    def ask(self, *request, **headers):
+        answer = self.begin(*request, **headers)
+        answer.body = answer.read()
+        return answer
 
     def put(self, path, value, **headers):
-        return self.ask("PUT", path, value.encode(), **{"content_type": "text/plain", **headers})
+        return self.ask("PUT", path, value.encode(), content_type="text/plain", **headers)
 
     def events(self, path, **headers):
         """(id, data) of server-sent events as they come; until the daemon hangs up."""
-        named = {name.replace("_", "-"): value for name, value in headers.items()}
-        self._connection.request("GET", path, headers=named)
-        answer = self._connection.getresponse()
+        answer = self.begin("GET", path, **headers)
         assert answer.status == 200, answer.read()
         last = ""
         while line := answer.readline():
@@ -75,10 +58,6 @@ class HttpCaller:
 
 EVERY_CHECK_BUT = "positive_data_acceptance"  # a condition that does not hold is no failure
 PROMETHEUS = Path(__file__).parents[2] / "config" / "prometheus"
-PROMTOOL = shutil.which("promtool")
-needs_promtool = pytest.mark.skipif(
-    PROMTOOL is None and not os.environ.get("CI"), reason="needs promtool (apt: prometheus)"
-)
 
 
 @pytest.fixture(scope="module")
@@ -104,10 +83,11 @@ def test_text_in_any_charset_is_accepted_and_an_offer_of_http_2_ignored(http, mo
         assert http.ask("GET", path, **h2c).body == "é".encode()
 
 
-def test_a_target_may_be_a_whole_url_and_then_names_the_host(http, address, model):
+def test_a_target_that_is_a_whole_url_overrides_the_host_header(http, address, model):
     http.put(f"/v1/{model}/a%2Fb", "v")
     assert http.ask("GET", f"http://{address}/v1/{model}/a%2Fb", host="proxy").body == b"v"
-    assert len(http.ask("GET", f"HTTP://localhost/v1/{model}?prefix=a").lines) == 1
+    listed = http.ask("GET", f"HTTP://localhost/v1/{model}?prefix=a")
+    assert json.loads(listed.body)["key"] == "a/b"
     assert http.ask("GET", f"http://{address}").status == 200
     assert http.ask("GET", f"http://strange.example/v1/{model}/a%2Fb", host=address).status == 421
 
@@ -115,9 +95,7 @@ def test_a_target_may_be_a_whole_url_and_then_names_the_host(http, address, mode
 def test_a_watch_resumes_after_a_restart_that_a_slow_reader_does_not_delay(fleet):
     address = fleet.address("http")
     daemon = fleet.daemon("a", args=["--http", address])
-    with daemon.client() as client:
-        client.set_many({f"large{number}": "x" * 400_000 for number in range(20)})
-        client.set("k", "1")
+    daemon.set_many({f"large{number}": "x" * 400_000 for number in range(20)} | {"k": "1"})
     with HttpCaller(address) as http:
         events = http.events("/v1/watch?snapshot=true&pattern=k")
         assert next(events)[1]["value"] == "1"
@@ -182,7 +160,7 @@ def test_a_reload_changes_who_may_write_and_a_unix_socket_is_served_too(fleet, t
         config.write_text(f'{listen}write = true\n[control]\nread_only = ["nobody"]\n')
         daemon.cli("reload")
     with HttpCaller(address) as http:  # the user of a TCP connection is unknown
-        said = http.put("/v1/default/k", "v").json["error"]["message"]
+        said = json.loads(http.put("/v1/default/k", "v").body)["error"]["message"]
     assert "read_only is set: the user is unknown" in said
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(str(path))
@@ -191,15 +169,10 @@ def test_a_reload_changes_who_may_write_and_a_unix_socket_is_served_too(fleet, t
     assert answer.endswith(b"\r\n\r\nready\n")
 
 
-def promtool(*args, stdin=b""):
-    done = subprocess.run([PROMTOOL or "promtool", *args], input=stdin, capture_output=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout + done.stderr
-
-
-@needs_promtool
 def test_promtool_accepts_the_metrics_and_an_alert_fires_while_a_machine_is_silent(http, tmp_path):
-    assert promtool("check", "metrics", stdin=http.ask("GET", "/metrics").body) == b""
+    require("promtool")
+    scraped = http.ask("GET", "/metrics").body.decode()
+    assert run_program("promtool", "check", "metrics", input=scraped) == (0, "", "")
     alert = {
         "exp_labels": {"severity": "critical", "instance": "web1"},
         "exp_annotations": {
@@ -212,24 +185,22 @@ def test_promtool_accepts_the_metrics_and_an_alert_fires_while_a_machine_is_sile
     for silent in (0, 1):
         asked = {"eval_time": "2m", "alertname": "ScuttledMachineSilent"}
         series = {"series": 'scuttled_members_silent{instance="web1"}', "values": f"{silent}x9"}
-        tests.append({
-            "interval": "15s",
-            "input_series": [series],
-            "alert_rule_test": [{**asked, "exp_alerts": [alert] * silent}],
-        })  # fmt: skip
+        expected = [{**asked, "exp_alerts": [alert] * silent}]
+        tests.append({"interval": "15s", "input_series": [series], "alert_rule_test": expected})
     rules = {"rule_files": [f"{PROMETHEUS}/alerts.yml"], "tests": tests}
     (tmp_path / "test.yml").write_text(json.dumps(rules))
-    promtool("test", "rules", tmp_path / "test.yml")
+    code, *output = run_program("promtool", "test", "rules", tmp_path / "test.yml")
+    assert code == 0, output
 
 
-@pytest.mark.skipif(shutil.which("curl") is None and not os.environ.get("CI"), reason="needs curl")
 def test_curl_prints_what_the_page_shows(address, tmp_path):
+    require("curl")
     (tmp_path / "cert.pem").write_text("a certificate\n")
-    found, _ = examples_of(Path(scuttled.__file__).parent / "docs" / "http.md")
+    found, _ = examples_of(DOCS / "http.md")
     for example in found[1:]:  # the first one starts the daemon
         command = shlex.split(example.command.replace("127.0.0.1:7961", address), comments=True)
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-        assert shows(example.shown, done.stdout), (example, done)
+        _, out, err = run_program(*command, cwd=tmp_path)
+        assert shows(example.shown, out), (example, out, err)
 
 
 def test_metrics_are_described_and_those_of_alerts_exist(http, model):
@@ -257,7 +228,7 @@ def test_metrics_are_described_and_those_of_alerts_exist(http, model):
     assert found > 3
 
 
-def test_it_does_what_its_openapi_document_says(address, tmp_path):
+def test_the_answers_match_the_openapi_document(address, tmp_path):
     """Hundreds of requests of schemathesis, right and wrong ones."""
     command = [
         *(sys.executable, "-m", "schemathesis.cli", "run", f"http://{address}/openapi.json"),

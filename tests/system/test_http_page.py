@@ -4,7 +4,7 @@ import json
 import socket
 import socketserver
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -54,21 +54,17 @@ def browser():
         yield browser
 
 
-def _states(daemon):
-    return {row["name"]: row["state"] for row in daemon.members()}
-
-
 def _agrees(page, daemon, **wanted):
     """Until both say the same of the members, and just this of those that are named."""
 
     def is_so():
-        said = _states(daemon)
-        return wanted.items() <= said.items() and page.run(MEMBERS) == said
+        states = daemon.of_members("state")
+        return wanted.items() <= states.items() and page.run(MEMBERS) == states
 
-    until(is_so, lambda: f"{page.run(MEMBERS)} to be {_states(daemon)}, with {wanted}")
+    until(is_so, lambda: f"{page.run(MEMBERS)} to be {daemon.of_members('state')}, with {wanted}")
 
 
-def test_it_shows_what_members_says_while_one_is_killed_and_comes_back(fleet, browser):
+def test_the_page_follows_members_and_keys_over_crashes_and_restarts(fleet, browser):
     address = fleet.address("http")
     a = fleet.daemon("a", peers=["b", "c"], args=["--http", address])
     b = fleet.daemon("b", peers=["a"])
@@ -82,15 +78,23 @@ def test_it_shows_what_members_says_while_one_is_killed_and_comes_back(fleet, br
     page.until("document.querySelector('#problems code')?.textContent.includes('scuttled serve')")
     c.start()
     _agrees(page, a, c="up")
-    with b.client() as client:
-        client.set("svc/web", "10.0.0.9:80")
+    b.set_many({"svc/web": "10.0.0.9:80"})
     page.until("document.querySelector('#tail tbody').textContent.includes('10.0.0.9:80')")
     assert page.run(KEYS) == ["svc/"]
     a.restart()
-    with a.client() as client:
-        client.set("after", "the restart")
+    a.set_many({"after": "the restart"})
     page.until("document.querySelector('#tree tbody').textContent.includes('the restart')")
     assert page.complaints() == []
+
+
+@contextmanager
+def serving(handler):
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
 
 
 class Below(socketserver.StreamRequestHandler):
@@ -109,15 +113,12 @@ class Below(socketserver.StreamRequestHandler):
                     self.wfile.write(data)
 
 
-def test_it_works_below_the_path_of_a_proxy_and_shows_markup_as_text(fleet, browser):
+def test_the_page_works_below_the_path_of_a_proxy_and_shows_markup_as_text(fleet, browser):
     host, _, port = fleet.address("http").partition(":")
     daemon = fleet.daemon("a", args=["--http", f"{host}:{port}"])
-    with daemon.client() as client:
-        client.set_many({MARKUP: MARKUP, "page": MARKUP})
-    with socketserver.ThreadingTCPServer((host, 0), Below) as proxy:
-        proxy.daemon_threads = True
+    daemon.set_many({MARKUP: MARKUP, "page": MARKUP})
+    with serving(Below) as proxy:
         proxy.behind = (host, int(port))
-        threading.Thread(target=proxy.serve_forever).start()
         page = browser.open(f"http://{host}:{proxy.server_address[1]}/below/")
         _agrees(page, daemon, a="self")
         daemon.cli("set", "svc/web", "10.0.0.9:80")
@@ -125,49 +126,29 @@ def test_it_works_below_the_path_of_a_proxy_and_shows_markup_as_text(fleet, brow
         shown = f"textContent.includes({json.dumps(MARKUP)})"
         page.until(f"document.querySelector('#tree tbody').{shown}")
         assert page.run("document.querySelectorAll('table img, table script').length") == 0
-        complaints = page.complaints()
-        proxy.shutdown()
-    assert complaints == []
+        assert page.complaints() == []
     page.go(f"http://{host}:{port}/v1/default/page")
     assert page.run("document.body.textContent") == MARKUP
     assert page.run("document.title") != "ran"
+
+
+class EmptyPage(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n<!doctype html><body>")
 
 
 def test_a_page_of_another_site_reads_and_changes_nothing(fleet, browser):
     address = fleet.address("http")
     port = address.partition(":")[2]
     daemon = fleet.daemon("a", args=["--http", address, "--http-write"])
-    with daemon.client() as client:
-        client.set("secret", "ours")
-        client.set("script", "window.ran = 'ours'")
-
-    class Strange(BaseHTTPRequestHandler):
-        def do_GET(self):
-            self.send_response(200)
-            self.send_header("content-type", "text/html")
-            self.end_headers()
-            self.wfile.write(b"<!doctype html><body>")
-
-        def log_message(self, *_): ...
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Strange) as server:
-        threading.Thread(target=server.serve_forever).start()
-        try:
-            page = browser.open(f"http://{STRANGER}:{server.server_port}/")
-            # By our address, by a name of this machine, and by their own, which leads here now.
-            for host in ("127.0.0.1", "localhost", STRANGER):
-                got = page.run(f"{ATTEMPTS}('http://{host}:{port}')")
-                assert got == {
-                    "read": "TypeError",
-                    "write": "TypeError",
-                    "blind": "TypeError",
-                    "script": "refused",
-                    "image": "refused",
-                    "events": "refused",
-                    "ran": "nothing",
-                }, host
-        finally:
-            server.shutdown()
+    daemon.set_many({"secret": "ours", "script": "window.ran = 'ours'"})
+    with serving(EmptyPage) as server:
+        page = browser.open(f"http://{STRANGER}:{server.server_address[1]}/")
+        expected = dict.fromkeys(("read", "write", "blind"), "TypeError")
+        expected |= dict.fromkeys(("script", "image", "events"), "refused") | {"ran": "nothing"}
+        # By our address, by a name of this machine, and by their own, which leads here now.
+        for host in ("127.0.0.1", "localhost", STRANGER):
+            assert page.run(f"{ATTEMPTS}('http://{host}:{port}')") == expected, host
     # DNS rebinding: to the browser it is their own page that asks, of the same origin.
     page = browser.open(f"http://{STRANGER}:{port}/v1/default/secret")
     assert "unknown host name" in page.run("document.body.textContent")

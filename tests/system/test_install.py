@@ -11,6 +11,7 @@ import click
 import pytest
 from support.commands import clean_environ, run_scuttled
 from support.examples import DOCS, fenced
+from support.programs import require, run_program
 
 from scuttled.cli.cli import COMMANDS, Verb
 from scuttled.cli.commands.install import commands_page
@@ -33,13 +34,8 @@ def installed(tmp_path_factory):
 
 def _run(program, *args, **environ):
     """stdout and stderr of a program of this machine. Without it a skip, in CI a failure."""
-    if shutil.which(program) is None:
-        assert not os.environ.get("CI"), f"{program} is missing (apt: systemd, man-db, groff)"
-        pytest.skip(f"{program} is missing")
-    done = subprocess.run(
-        [program, *map(str, args)], env=os.environ | environ, capture_output=True, text=True
-    )
-    return done.stdout, done.stderr
+    require(program)
+    return run_program(program, *args, env=os.environ | environ)[1:]
 
 
 def _files(top):
@@ -141,7 +137,7 @@ def test_the_manual_has_every_command_and_setting(installed):
     assert {flag for flag in flags if f" {flag}, SCUTTLED" not in shown} == set()
 
 
-def test_words_that_roff_would_obey_are_printed(tmp_path):
+def test_requests_of_roff_in_a_help_text_are_escaped(tmp_path):
     def odd(settings, what=option("--what", ".ex")):
         r"""Print \n(.g and ~ ^ ` as they are.
 
@@ -154,13 +150,8 @@ def test_words_that_roff_would_obey_are_printed(tmp_path):
         """
 
     page = tmp_path / "odd.1"
-    page.write_text(
-        commands_page(
-            click.Group(
-                "scuttled", commands=[Verb(Command("odd", odd, 0, False, "", {}))], help="Odd."
-            )
-        )
-    )
+    verb = Verb(Command("odd", odd, 0, False, "", {}))
+    page.write_text(commands_page(click.Group("scuttled", commands=[verb], help="Odd.")))
     shown = _page(page)
     for part in (r"Print \n(.g and ~ ^ ` as", ".ab this ends", "'ab so does", ".so /etc", ".ex"):
         assert part in shown

@@ -5,15 +5,10 @@ On one machine links are in the clear, except those of a node that has a certifi
 whatever is refused here is refused for its certificate.
 """
 
-import re
 from datetime import UTC, datetime, timedelta
 
 from support.pki import certificate, made_ca, written
 from support.waiting import until
-
-
-def logs(daemon, words):
-    until(lambda: re.search(words, daemon.log()), f"{daemon.name} to log {words!r}")
 
 
 def test_nodes_of_one_ca_need_no_invitation_until_they_are_expelled(office):
@@ -22,17 +17,16 @@ def test_nodes_of_one_ca_need_no_invitation_until_they_are_expelled(office):
     b.wait("--peers", "1")
     b.cli("set", "greeting", "hello")
     a.wait("--key", "greeting=hello")
-    [row] = [row for row in a.json("members") if row["name"] == "b"]
-    assert row["invited_by"] == "its certificate"
+    assert a.of_members("invited_by")["b"] == "its certificate"
 
     a.cli("expel", "b")
-    logs(b, "expelled from this cluster by a")
+    b.wait_for_log("expelled from this cluster by a")
     b.stop()
     for path in b.data.iterdir():  # it looks like a new machine
         path.unlink()
     seen = len(b.log())
     b.start()
-    until(lambda: "was expelled from this cluster" in b.log()[seen:], "b to be refused again")
+    b.wait_for_log("was expelled from this cluster", seen)
     b.cli("set", "crossed", "yes")
     assert "crossed" not in a.state()
 
@@ -63,7 +57,7 @@ def test_an_expired_certificate_is_refused_until_it_is_renewed_and_reloaded(offi
     a = office.daemon("a")
     b = office.daemon("b", "a")
     for each in (a, b):
-        logs(each, "the certificate 'b', issued by 'Fleet', expired at")
+        each.wait_for_log("the certificate 'b', issued by 'Fleet', expired at")
     b.cli("set", "crossed", "yes")
     assert b.peers()[a.address]["state"] in ("refused", "never", "down")
     assert "crossed" not in a.state()

@@ -20,7 +20,7 @@ dest = "{tmp_path}/out"
     on = f"""
 [[on]]
 events = ["deployed"]
-run = 'cat >> {tmp_path}/heard; echo >> {tmp_path}/heard'
+run = 'cat >> {tmp_path}/events; echo >> {tmp_path}/events'
 [[on]]
 keys = ["svc/"]
 run = 'echo "$SCUTTLED_OP $SCUTTLED_KEY $(cat)" >> {tmp_path}/changes'
@@ -33,7 +33,7 @@ run = 'echo "$SCUTTLED_OP $SCUTTLED_KEY $(cat)" >> {tmp_path}/changes'
     places = daemon.data / "on"
     until(lambda: places.exists() and len(os.listdir(places)) == 2, "the places to go on from")
     daemon.cli("emit", "deployed", "v1")
-    until(lambda: has(tmp_path / "heard", "v1\n"), "an event")
+    until(lambda: has(tmp_path / "events", "v1\n"), "an event")
     daemon.cli("del", "svc/web/a")
     changes = tmp_path / "changes"
     until(lambda: changes.exists() and "del svc/web/a \n" in changes.read_text(), "a change")
@@ -44,10 +44,10 @@ run = 'echo "$SCUTTLED_OP $SCUTTLED_KEY $(cat)" >> {tmp_path}/changes'
     assert daemon.ask("status")["problems"] == [problem]
     assert f"warning {problem}" in daemon.log()
 
-    daemon.kill9()  # what it has begun ends with it, and what it has not heard of comes
+    daemon.kill9()  # its commands end with it, and later resume at their cursors
     daemon.start()
     daemon.cli("emit", "deployed", "v2")
-    until(lambda: has(tmp_path / "heard", "v1\nv2\n"), "an event behind a restart")
+    until(lambda: has(tmp_path / "events", "v1\nv2\n"), "an event behind a restart")
 
     config.write_text(on)
     assert daemon.json("reload")[0]["result"] == "applied"

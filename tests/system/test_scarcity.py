@@ -24,7 +24,7 @@ def test_a_daemon_without_free_descriptors_goes_on_later(fleet):
     callers = [socket.socket(socket.AF_UNIX) for _ in range(FEW)]
     for caller in callers:
         caller.connect(a.socket)
-    until(lambda: "Too many open files" in a.log(), "descriptors to be short")
+    a.wait_for_log("Too many open files")
     for caller in callers:
         caller.close()
     a.cli("set", "k", "v")
@@ -60,12 +60,9 @@ def test_a_running_daemon_needs_no_package_on_disk(fleet, tmp_path):
                 (packages / package.name).symlink_to(package)
     http = fleet.address("http")
     port = fleet.address("a").rpartition(":")[2]
-    a = fleet.daemon(
-        "a",
-        args=["--listen", f"0.0.0.0:{port}", "--http", http],
-        env={"PYTHONPATH": str(packages)},
-        prefix=[sys.executable, "-S"],  # sees no other packages
-    )
+    args = ["--listen", f"0.0.0.0:{port}", "--http", http]
+    isolated = [sys.executable, "-S"]  # sees no other packages
+    a = fleet.daemon("a", args=args, env={"PYTHONPATH": str(packages)}, prefix=isolated)
     shutil.rmtree(packages)
     b = fleet.daemon("b", args=["--join", a.text("invite").strip()])
     b.wait("--peers", "1", "--synced")

@@ -4,7 +4,8 @@ import subprocess
 
 from support.commands import clean_environ, run_on_terminal, run_scuttled
 from support.examples import examples
-from support.waiting import PATIENCE_S, until
+from support.programs import run_program
+from support.waiting import until
 
 # Commands to run before the examples.
 BEFORE = {
@@ -26,15 +27,9 @@ def test_the_examples_that_need_a_shell_work(shared, tmp_path):
         script = "\n".join(["set -eo pipefail", *BEFORE.get(command, ()), *lines])
         home = tmp_path / command
         home.mkdir()
-        done = subprocess.run(
-            ["bash", "-c", script],
-            env={**shared.env, "HOME": str(home)},
-            cwd=home,
-            capture_output=True,
-            timeout=PATIENCE_S,
-        )
-        assert done.returncode == 0, (script, done.stderr)
-        assert b"Traceback" not in done.stderr
+        environ = {**shared.env, "HOME": str(home)}
+        code, _, err = run_program("bash", "-c", script, env=environ, cwd=home, errors="replace")
+        assert (code, "Traceback" in err) == (0, False), (script, err)
 
 
 # Asks as bash does when Tab is pressed at the end of each line.
@@ -52,9 +47,7 @@ done
 
 
 def test_bash_quotes_what_it_completes(shared):
-    shared.cli("-m", "fruit", "set", "apple tree", "v")
-    shared.cli("-m", "fruit", "set", "apple*red", "v")
-    shared.cli("-m", "fruit", "set", "a:b:c", "v")
+    shared.set_many(dict.fromkeys(("apple tree", "apple*red", "a:b:c"), "v"), model="fruit")
     expected = {
         "scuttled sta": "status|",
         "scuttled get -m fruit app": r"apple\ tree|apple\*red|",
@@ -64,18 +57,16 @@ def test_bash_quotes_what_it_completes(shared):
     }
 
     def complete():
-        program = ["bash", "--norc", "-c", TAB, "bash", *expected]
-        done = subprocess.run(program, env=shared.env, capture_output=True, timeout=PATIENCE_S)
-        assert done.stderr == b""
-        return dict(zip(expected, done.stdout.decode().splitlines(), strict=True))
+        _, out, err = run_program("bash", "--norc", "-c", TAB, "bash", *expected, env=shared.env)
+        assert err == ""
+        return dict(zip(expected, out.splitlines(), strict=True))
 
     assert until(lambda: complete() == expected, lambda: str(complete()))
 
 
 def test_bash_adds_no_space_after_a_folder(shared):
     """After a space, the next characters would be another word."""
-    with shared.client() as client:
-        client.set_many({f"svc/{n}": f"found-{n}" for n in range(40)}, model="many")
+    shared.set_many({f"svc/{n}": f"found-{n}" for n in range(40)}, model="many")
     typed = b'eval "$(scuttled completion bash)"\n'
     typed += b"scuttled get -m many s\t7\nscuttled get -m many svc/3\t9\nexit\n"
     environ = {**shared.env, "TERM": "dumb"}

@@ -1,32 +1,22 @@
 """A daemon under systemd, with systemd-socket-activate and a notify socket in its place."""
 
 import os
-import shutil
 import signal
 import socket
 import time
 from pathlib import Path
 
-import pytest
-from support.commands import begin_scuttled
-from support.waiting import PATIENCE_S, until
+from support.programs import require
+from support.waiting import until
 
-ACTIVATE = shutil.which("systemd-socket-activate")
-needs_activate = pytest.mark.skipif(
-    ACTIVATE is None and not os.environ.get("CI"), reason="needs systemd-socket-activate"
-)
+ACTIVATE = "systemd-socket-activate"
 
 
 def test_systemd_receives_readiness_status_reloads_and_the_end(fleet, systemd, tmp_path):
     config = tmp_path / "scuttled.toml"
     config.touch()
-    a = fleet.daemon(
-        "a",
-        peers=["b"],
-        args=["--config", str(config)],
-        env={"NOTIFY_SOCKET": systemd.path},
-        start=False,
-    )
+    env = {"NOTIFY_SOCKET": systemd.path}
+    a = fleet.daemon("a", peers=["b"], args=["--config", str(config)], env=env, start=False)
     a.start(wait=False)
     first = systemd.next()
     assert (first["READY"], first["STATUS"]) == ("1", "0/1 peers, 0 keys, lag 0")
@@ -65,21 +55,20 @@ def test_the_watchdog_gets_signs_of_life_only_while_the_event_loop_runs(fleet, s
 
 def _activated(fleet, systemd, names, *listens):
     """A daemon that systemd-socket-activate starts at the first call."""
-    assert ACTIVATE is not None, "systemd-socket-activate is missing (apt: systemd)"
+    require(ACTIVATE)
     where = [word for listen in listens for word in ("-l", str(listen))]
     prefix = [ACTIVATE, *where, f"--fdname={names}", f"-ENOTIFY_SOCKET={systemd.path}"]
     a = fleet.daemon("a", prefix=prefix, start=False)
     return a.start(wait=False)
 
 
-@needs_activate
 def test_a_control_socket_of_systemd_is_used_and_stays(fleet, systemd):
     path = fleet.sockets / "a.sock"
     a = _activated(fleet, systemd, "control", path)
     until(path.exists, "the socket")
     assert systemd.pending() == [], "the socket exists before the first call"
     inode = path.stat().st_ino
-    with a.client(PATIENCE_S) as client:
+    with a.client() as client:
         client.hello()  # waits until the daemon is up
         systemd.until("READY")
         assert a.stop() == 0
@@ -87,7 +76,6 @@ def test_a_control_socket_of_systemd_is_used_and_stays(fleet, systemd):
     assert "Traceback" not in a.log()
 
 
-@needs_activate
 def test_gossip_ports_of_systemd_replace_the_configured_one(fleet, systemd):
     """Peers that dial before the daemon is up wait for it."""
     given = [fleet.address("given"), fleet.address("given too")]
@@ -114,18 +102,9 @@ def test_a_gossip_port_that_outlives_the_daemon_is_never_shut_down(fleet):
     with socket.create_server((host, int(port))) as kept:
         fd = kept.fileno()
         script = f'exec 3<&{fd}; LISTEN_PID=$$ LISTEN_FDS=1 LISTEN_FDNAMES=gossip exec "$@"'
+        a.prefix = ["bash", "-c", script, "--"]
         for _ in range(2):
-            with a.log_path.open("ab") as log:
-                a.process = begin_scuttled(
-                    *a.args,
-                    env=a.serve_env,
-                    prefix=["bash", "-c", script, "--"],
-                    stdout=log,
-                    stderr=log,
-                    start_new_session=True,
-                    pass_fds=[fd],
-                )
-            until(a._answers, "a to come up")
+            a.start(pass_fds=[fd])
             assert a.ask("status")["listen"] == fleet.address("kept")
             assert a.stop() == 0
             with socket.create_connection((host, int(port))):

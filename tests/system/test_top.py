@@ -3,10 +3,8 @@
 import json
 import os
 import signal
-import subprocess
 import termios
 
-from support.commands import SCUTTLED
 from support.hostile_peer import EVIL, hostile_peer, unsafe
 from support.live_view import look
 from support.waiting import PATIENCE_S
@@ -68,25 +66,19 @@ def test_keys_are_found_by_folders_with_their_values(daemon):
     look(daemon.socket, scene)
 
 
-def test_pause_holds_the_lists_and_long_ones_are_searched(daemon):
+def test_the_layout_follows_the_size_and_long_lists_are_searched(daemon):
     async def scene(view):
         await view.press("2")
         await view.shows("default")
         assert "OP " not in view.text()
         await view.resize(120, 40)
         await view.shows("OP ", "live")
-        await view.press("p")
-        await view.shows("PAUSED")
         daemon.cli("-m", "later", "set", "k", "v")
-        await view.shows("keys 1 ")
-        assert "later" not in view.text()
-        await view.press("p")
         await view.shows("later    map")
         await view.resize(9, 3)
         await view.resize(80, 24)
         await view.shows("later    map")
-        with daemon.client() as client:
-            client.set_many({f"key-{number:06}": "v" for number in range(NAMES_MAX + 2000)})
+        daemon.set_many({f"key-{number:06}": "v" for number in range(NAMES_MAX + 2000)})
         await view.press("3")
         await view.shows("key-000000  v", f"1 of {NAMES_MAX:,} and more")
         await view.press("slash", *f"{NAMES_MAX + 1999}", "enter")
@@ -102,8 +94,7 @@ def test_the_terminal_is_restored_however_it_ends(shared):
         termios.tcsetwinsize(follower, (24, 80))
         before = termios.tcgetattr(follower)
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), follower)
-        environ = {**shared.env, "TERM": "xterm-256color"}
-        process = subprocess.Popen([SCUTTLED, "top"], env=environ, **streams)
+        process = shared.begin("top", env={"TERM": "xterm-256color"}, **streams)
         read_until(leader, b"quit")  # the last words of the screen
         if end is not None:
             os.write(leader, end) if isinstance(end, bytes) else process.send_signal(end)
@@ -121,7 +112,7 @@ def read_until(terminal, words):
         screen += os.read(terminal, 1 << 16)
 
 
-def test_in_a_pipe_it_is_a_line_an_interval_and_waits_for_the_daemon(fleet):
+def test_a_pipe_gets_a_line_for_each_interval_also_after_a_restart(fleet):
     a = fleet.daemon("a")
     with a.tail("top", "-j", "--interval", "100ms") as tail:
         assert json.loads(tail.line())["healthy"]

@@ -7,8 +7,7 @@ from support.waiting import PATIENCE_S, until
 
 
 def write(daemon, model, numbers):
-    with daemon.client() as client:
-        client.set_many({f"{number:05}": "x" * 50 for number in numbers}, model=model)
+    daemon.set_many({f"{number:05}": "x" * 50 for number in numbers}, model=model)
 
 
 def keys_of(lines):
@@ -33,19 +32,19 @@ def test_a_watch_that_is_killed_repeats_its_last_lines_at_most(shared, model, tm
     options = ["-m", model, "--cursor-file", str(file)]
     with shared.tail("watch", *options) as tail:
         until(file.exists, "the first cursor")
-    told = []
+    seen = []
     for start in range(0, 2000, 400):
         write(shared, model, range(start, start + 400))
         with shared.tail("watch", *options) as tail:
             piece = keys_of(tail.lines(rng.randrange(1, 400)) + tail.end(signal.SIGKILL))
-        place = told.index(piece[0]) if piece[0] in told else len(told)
-        repeated = told[place : place + len(piece)]
+        place = seen.index(piece[0]) if piece[0] in seen else len(seen)
+        repeated = seen[place : place + len(piece)]
         assert piece[: len(repeated)] == repeated
-        told += piece[len(repeated) :]
+        seen += piece[len(repeated) :]
     with shared.tail("watch", *options) as tail:
-        while told[-1] != "01999":
-            told += [key for key in keys_of(tail.lines(1)) if key not in told]
-    assert told == [f"{number:05}" for number in range(2000)]
+        while seen[-1] != "01999":
+            seen += [key for key in keys_of(tail.lines(1)) if key not in seen]
+    assert seen == [f"{number:05}" for number in range(2000)]
 
 
 def test_a_closed_pipe_ends_a_watch_without_another_change(shared, model, tmp_path):

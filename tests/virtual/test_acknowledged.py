@@ -4,8 +4,6 @@ import pytest
 from support.volumes import fail_writes
 from support.waiting import until
 
-TEXT = {"kind": "text", "value": "v"}
-
 
 @pytest.mark.parametrize("write", [("set", "k", "new"), ("del", "k")], ids=" ".join)
 def test_a_write_that_waited_for_all_is_on_every_disk(fleet, write):
@@ -79,12 +77,11 @@ def test_the_lag_of_a_member_is_what_it_has_not_acknowledged(fleet):
     _, b, a, d = fleet.chain("c", "b", "a", "d")
     until(lambda: a.peers()["b"]["lag"] == 0, "b to have acknowledged all")
     b.pause()  # which leaves c without news, too
-    with a.client() as client:
-        for number in range(7):
-            client.request("set", key=f"a/{number}", **TEXT)
-            client.request("set", model="m", key=f"a/{number % 2}", **TEXT)
+    for number in range(7):
+        a.cli("set", f"a/{number}", "v")
+        a.cli("-m", "m", "set", f"a/{number % 2}", "v")
     for number in range(5):
-        d.ask("set", key=f"d/{number}", **TEXT)
+        d.cli("set", f"d/{number}", "v")
     a.wait("--key", "d/4")
     row = until(lambda: (row := a.peers()["b"])["lag_ms"] > 600 and row, "the lag to grow")
     members = {row["name"]: row for row in a.json("members")}

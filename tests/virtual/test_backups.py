@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from support.backups import fill, held
 
 FAR_MS = 4_000_000_000_000  # in the year 2096
 STRAY = b"\x90".decode("utf-8", "surrogateescape")
@@ -20,6 +19,35 @@ MADE = {
 }
 
 
+VALUES = {
+    "empty": b"",
+    "negative": b"-5",
+    "newline": b"one\ntwo\n",
+    "tabs\tand \\ more": b"a\tb\\n",
+    "unicode/grüße": "🎉".encode(),
+    "large": b"x" * (512 << 10),
+}
+JSON_TEXT = b'{"n": 1.0e5,  "u": "\\u00fc", "l": [null, true]}'
+
+
+def fill(daemon, model):
+    """Write values of every kind, one that expires, and one that is deleted."""
+    values = {key: ("text", value) for key, value in VALUES.items()}
+    values |= {"bytes": ("bytes", bytes(range(256))), "json": ("json", JSON_TEXT)}
+    for key, (kind, value) in values.items():
+        daemon.ask("set", model=model, key=key, kind=kind, value=value)
+    daemon.cli("-m", model, "set", "later", "v", "--ttl", "1h")
+    daemon.cli("-m", model, "set", "gone", "v")
+    daemon.cli("-m", model, "del", "gone")
+
+
+def held(daemon, model):
+    """Return all properties of the keys, except when and by which node they were written."""
+    own = ("rev", "node", "name", "time", "time_ms", "model")
+    rows = daemon.json("-m", model, "ls")
+    return {row["key"]: {n: v for n, v in row.items() if n not in own} for row in rows}
+
+
 def fill_all(daemon):
     """Models of every type; in `sorts` values of every kind, in `default` many keys."""
     for data_type, calls in MADE.items():
@@ -31,8 +59,7 @@ def fill_all(daemon):
     daemon.cli("-m", "brief", "set", "lease", "mine")
     daemon.cli("model", "create", "dropped")
     daemon.cli("model", "drop", "dropped", "--yes")
-    with daemon.client() as client:
-        client.set_many({f"key/{n:04}": f"value of {n}" for n in range(1200)})
+    daemon.set_many({f"key/{n:04}": f"value of {n}" for n in range(1200)})
 
 
 def clocks(daemon):
@@ -137,14 +164,14 @@ def test_a_model_that_is_too_large_for_one_answer_is_skipped(daemon, tmp_path):
     said = daemon.fails(1, "export", "--all-models", str(tmp_path / "all"))
     assert "scuttled: skipped log: the export is incomplete\n" in said
     assert json.loads((tmp_path / "all").read_text().partition("\n")[0])["models"] == 1
-    assert daemon.cli("-m", "log", "export", check=False).returncode == 65
+    daemon.fails(65, "-m", "log", "export")
 
 
-def test_an_export_to_a_file_has_all_keys_in_order_between_two_lines_about_them(daemon, tmp_path):
+def test_an_export_to_a_file_has_a_header_sorted_keys_and_a_trailer(daemon, tmp_path):
     fill(daemon, "sorts")
     file = tmp_path / "backup"
     file.write_text("older")
-    assert daemon.cli("-m", "none", "export", str(file), check=False).returncode == 1
+    daemon.fails(1, "-m", "none", "export", str(file))
     assert file.read_text() == "older"
     done = daemon.cli("-m", "sorts", "export", str(file))
     first, *lines, last = map(json.loads, file.read_text().splitlines())
@@ -153,8 +180,8 @@ def test_an_export_to_a_file_has_all_keys_in_order_between_two_lines_about_them(
     assert (last["end"], last["keys"]) == (True, len(lines))
     keys = [line["key"] for line in lines]
     assert keys == sorted(keys)
-    for path, code in ((str(tmp_path), 73), ("/dev/full", 74)):
-        assert daemon.cli("-m", "sorts", "export", path, check=False).returncode == code
+    daemon.fails(73, "-m", "sorts", "export", str(tmp_path))
+    daemon.fails(74, "-m", "sorts", "export", "/dev/full")
 
 
 def test_a_failed_import_in_a_batch_does_not_affect_the_next_line(daemon, tmp_path):
@@ -180,8 +207,7 @@ def values(daemon):
 @pytest.fixture
 def there(daemon):
     """A daemon with `same`, `other` and `mine`."""
-    with daemon.client() as client:
-        client.set_many({"same": "1", "other": "1", "mine": "1"})
+    daemon.set_many({"same": "1", "other": "1", "mine": "1"})
     return daemon
 
 
@@ -226,8 +252,7 @@ def test_replace_shows_what_it_would_delete_and_asks_before_it_does(there, tmp_p
 
 
 def test_replace_deletes_only_keys_with_the_prefix_of_the_file(there):
-    with there.client() as client:
-        client.set_many(dict.fromkeys(("svc/a", "svc/b", "old/x", "old/svc/x"), "1"))
+    there.set_many(dict.fromkeys(("svc/a", "svc/b", "old/x", "old/svc/x"), "1"))
     part = there.cli("export", "--prefix", "svc/").stdout
     there.cli("del", "svc/b")
     there.cli("set", "svc/c", "1")
@@ -241,7 +266,7 @@ def test_replace_deletes_only_keys_with_the_prefix_of_the_file(there):
     assert {key for key in values(there) if key.startswith("old/")} == {"old/only"}
 
 
-def test_expired_keys_are_skipped_and_of_a_repeated_one_the_last_line_is_used(there):
+def test_expired_keys_are_skipped_and_the_last_line_of_a_repeated_key_wins(there):
     content = lines(("mine", "2"), ("new", "2"), expires_ms=5)
     content += lines(("other", "1"), expires_ms=FAR_MS)
     assert imported(there, "-", stdin=content) == "1 key imported into default, 2 expired\n"
@@ -252,9 +277,6 @@ def test_expired_keys_are_skipped_and_of_a_repeated_one_the_last_line_is_used(th
         " 'a' in line 3\n2 keys imported into default\n"
     )
     assert values(there) == {"mine": "1", "other": "1", "same": "1", "a": "5", "b": "4"}
-    imported(
-        there,
-        "-",
-        stdin=b'{"key":"b","value":"x"}\n{"key":"a","value":1}\n{"key":"a","value":"s"}\n',
-    )
+    kinds = lines(("b", "x"), ("a", 1), ("a", "s"))
+    imported(there, "-", stdin=kinds)
     assert values(there)["a"] == "s", "also if the kind of its value changes"

@@ -4,9 +4,7 @@ import json
 
 
 def run(daemon, lines, *options):
-    """(exit code, stdout, stderr)."""
-    done = daemon.cli(*options, "batch", stdin=lines.encode(), check=False)
-    return done.returncode, done.stdout.decode(), done.stderr.decode()
+    return daemon.run(*options, "batch", stdin=lines.encode())
 
 
 def answers(daemon, lines, *options):
@@ -33,7 +31,7 @@ def test_the_exit_code_is_the_worst_of_all_and_errors_name_their_line(daemon):
     assert daemon.text("ls") == "a\nk\n"
 
 
-def test_with_json_each_command_has_one_object(daemon):
+def test_json_output_has_one_object_for_each_command(daemon):
     daemon.cli("set", "bytes", "-", stdin=b"\xff\n")
     daemon.cli("set", "text", "two\nlines")
     found = answers(daemon, "ls\n# none\n\nget nope\nget bytes\nget text\n'")

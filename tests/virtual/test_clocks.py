@@ -13,7 +13,7 @@ from support.examples import DOCS, passage, shows
 from scuttled.storage.storage import Storage
 
 
-def test_a_lease_that_a_peer_never_shows_causes_a_warning(fleet):
+def test_set_warns_if_the_clock_of_a_peer_is_further_ahead_than_the_ttl(fleet):
     a, b = fleet.mesh("a", "b")
     b.clock_ahead_s = 40.5
     b.restart()
@@ -40,9 +40,7 @@ def test_a_clock_that_was_ahead_is_corrected_with_a_message_as_in_the_manual(fle
     assert shows(passage(DOCS / "troubleshooting.md", "warning the clock was ahead"), line)
 
 
-def test_a_key_that_has_expired_stays_so_if_the_clock_is_set_back_while_a_daemon_starts(
-    fleet, daemon, monkeypatch
-):
+def test_a_key_stays_expired_if_the_clock_is_set_back_at_a_start(fleet, daemon, monkeypatch):
     def set_back_and_load(storage, *args):
         daemon.clock_ahead_s = -60
         return load(storage, *args)

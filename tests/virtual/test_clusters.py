@@ -28,26 +28,20 @@ def nodes(fleet):
     return daemons
 
 
-@pytest.fixture
-def write(fleet):
+def write(fleet, daemon):
     """Write something, which has to be everywhere within a second."""
-
-    def write(daemon):
-        with daemon.client() as client:
-            client.set("k", fleet.time.now_s())
-        until(fleet.is_agreed, "a write", timeout_s=1)
-
-    return write
+    daemon.cli("set", "k", str(fleet.time.now_s()))
+    until(fleet.is_agreed, "a write", timeout_s=1)
 
 
 def sent(nodes, field):
     return sum(daemon.ask("status")[field] for daemon in nodes)
 
 
-def test_each_node_has_a_few_links_that_bring_a_write_about_once(fleet, nodes, write):
+def test_each_node_has_few_links_and_receives_a_write_about_once(fleet, nodes):
     def write_some(count):
         for number in range(count):
-            write(nodes[number % NODES])
+            write(fleet, nodes[number % NODES])
             fleet.time.sleep(1)
 
     links = [len(daemon.node.links) for daemon in nodes]
@@ -67,11 +61,11 @@ def test_an_idle_node_sends_little(fleet, nodes):
     assert (sent(nodes, "bytes_out") - before) / 45 / NODES < IDLE_BYTES_MAX
 
 
-def test_when_a_third_dies_the_others_go_on_and_learn_which(nodes, write):
+def test_when_a_third_of_the_nodes_die_the_others_go_on_and_mark_them_down(fleet, nodes):
     dead, alive = nodes[2:6], nodes[:2] + nodes[6:]
     for daemon in dead:
         daemon.kill9()
-    write(alive[0])
+    write(fleet, alive[0])
     names = {daemon.name for daemon in dead}
     until(lambda: all(d.missed() == names for d in alive), "all know the dead", timeout_s=12)
     assert all(len(daemon.node.links) >= LINKS - 1 for daemon in alive)
@@ -118,10 +112,10 @@ def work(do, *args):
     return count
 
 
-def test_an_idle_node_looks_at_its_links_and_not_at_all_members(fleet, nodes, write):
+def test_the_work_of_an_idle_node_does_not_grow_with_the_members(fleet, nodes):
     """Each of N nodes does it each second: a look at all members would be N * N of them. Nor does
     it for a deletion that is too young to be forgotten."""
-    write(nodes[1])
+    write(fleet, nodes[1])
     nodes[1].cli("del", "k")
     fleet.time.sleep(1)
     daemon = nodes[1].daemon
@@ -146,7 +140,7 @@ def test_an_idle_node_looks_at_its_links_and_not_at_all_members(fleet, nodes, wr
     assert fleet.time.do(idle) < few + 200, "not one instruction for each of 200 new members"
 
 
-def test_a_node_that_many_dial_at_once_looks_at_each_link_once_a_message(fleet, monkeypatch):
+def test_a_node_that_many_dial_at_once_checks_each_link_once_per_message(fleet, monkeypatch):
     """All newcomers have the same address, and wait there for one of them to bring what is new."""
     newcomers = 30
     counts = Counter[str]()

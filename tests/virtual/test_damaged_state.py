@@ -20,8 +20,7 @@ def test_a_database_that_is_removed_in_use_is_saved_again(daemon, writes):
         file.unlink()
     if writes:
         daemon.cli("set", "after", "v")
-    removed = "was removed, or replaced, while in use"
-    until(lambda: removed in daemon.log(), "the loss to be noticed")
+    daemon.wait_for_log("was removed, or replaced, while in use")
     until(lambda: daemon.ask("status")["healthy"], "all to be saved")
     daemon.kill9()
     daemon.start()
@@ -32,8 +31,7 @@ def test_a_database_that_is_removed_in_use_is_saved_again(daemon, writes):
 def test_a_damaged_database_is_set_aside_and_fetched_from_a_peer(fleet):
     a, b = fleet.chain("a", "b")
     node = a.ask("status")["node"]
-    with a.client() as client:
-        client.set_many({f"key/{number}": f"{number}" for number in range(200)})
+    a.set_many({f"key/{number}": f"{number}" for number in range(200)})
     b.wait("--synced")
     a.stop()
     database = a.data / "scuttled.db"

@@ -6,12 +6,6 @@ import os
 import pytest
 
 
-def run(daemon, *args, **options):
-    """(exit code, stdout, stderr)."""
-    done = daemon.cli(*args, check=False, **options)
-    return done.returncode, done.stdout.decode(), done.stderr.decode()
-
-
 def held(daemon, key):
     """(kind, value) of a key."""
     row = daemon.ask("get", model="default", key=key)
@@ -39,17 +33,17 @@ def test_a_json_value_stays_as_it_was_written_in_any_common_encoding(daemon):
     assert "line 1: the byte 0xfc is not UTF-8, and the text is not Windows-1252 either" in said
 
 
-def test_any_word_can_be_a_value_and_options_need_two_dashes_first(daemon):
+def test_a_value_needs_two_dashes_before_it_only_if_it_is_an_option(daemon):
     for value in ("-5", "--foo", "-5v", "-jx", "--json=1", "", "a b", "*", "-ly"):
-        assert run(daemon, "set", "k", value) == (0, "", "")
+        assert daemon.run("set", "k", value) == (0, "", "")
         assert held(daemon, "k") == ("text", value.encode())
     for value in ("--json", "-m", "--file", "--"):
         daemon.cli("set", "k", "--", value)
         assert held(daemon, "k") == ("text", value.encode())
     args = ["-qm", "tags", "k", "-5", "--ttl", "1m", "--if-absent", "-j"]
-    told = json.loads(daemon.cli("set", *args).stdout)
+    answer = json.loads(daemon.cli("set", *args).stdout)
     (row,) = daemon.json("-m", "tags", "get", "k")
-    assert told == {name: row[name] for name in ("v", "model", "key", "rev", "node")}
+    assert answer == {name: row[name] for name in ("v", "model", "key", "rev", "node")}
     assert (row["value"], row["expires_ms"] - row["time_ms"]) == ("-5", 60_000)
     assert row["rev"] in daemon.fails(1, "set", *args), "--if-absent applies, too"
     daemon.cli("-m", "tags", "set", "k", "6", "--if-rev", row["rev"])
@@ -76,10 +70,10 @@ def test_get_with_json_or_l_shows_everything_about_a_key(daemon):
 
 
 def test_a_missing_key_exits_with_1_and_a_pattern_with_2(daemon):
-    assert run(daemon, "get", "no") == (1, "", "scuttled: no key 'no' in model default\n")
-    assert run(daemon, "get", "no", "--default", "-7") == (0, "-7", "")
-    told = {"v": 1, "model": "default", "key": "no", "value": "x", "default": True}
-    assert daemon.json("get", "no", "--default", "x") == [told]
+    assert daemon.run("get", "no") == (1, "", "scuttled: no key 'no' in model default\n")
+    assert daemon.run("get", "no", "--default", "-7") == (0, "-7", "")
+    answer = {"v": 1, "model": "default", "key": "no", "value": "x", "default": True}
+    assert daemon.json("get", "no", "--default", "x") == [answer]
     for pattern, hint in (("svc/", "svc/"), ("svc/*", "'svc/*'")):
         said = daemon.fails(2, "get", pattern, "--default", "x")
         assert said.endswith(f"\nhint: scuttled ls -l {hint}\n")
@@ -108,8 +102,7 @@ def test_a_rejected_set_changes_nothing(daemon):
 @pytest.fixture
 def keys(daemon):
     found = {"svc/web/port": "80", "svc/web/host": "w", "svc/db/port": "5", "svc": "", "svcs/a": ""}
-    with daemon.client() as client:
-        client.set_many(found)
+    daemon.set_many(found)
     return daemon
 
 
@@ -126,7 +119,7 @@ def test_ls_accepts_a_prefix_a_glob_or_one_key_and_folds_to_a_depth(keys):
         assert keys.text("ls", pattern, "--count") == f"{len(found)}\n"
         assert keys.text("ls", pattern, "--limit", "1").splitlines() == found[:1]
     assert keys.json("ls", "svc/", "--count") == [{"v": 1, "model": "default", "count": 3}]
-    assert run(keys, "-m", "none", "ls")[0] == 1
+    keys.fails(1, "-m", "none", "ls")
     assert keys.text("ls", "--depth", "1") == "svc\t1\nsvc/\t3\nsvcs/\t1\n"
     assert keys.text("ls", "svc/", "--depth", "1") == "svc/db/\t1\nsvc/web/\t2\n"
     assert keys.text("ls", "--depth", "1", "--count") == "3\n"
@@ -137,7 +130,7 @@ def test_ls_accepts_a_prefix_a_glob_or_one_key_and_folds_to_a_depth(keys):
 NFC, NFD = "caf\xe9", "cafe\u0301"
 
 
-def test_a_missing_key_causes_a_hint_at_a_similar_one(keys):
+def test_the_hint_for_a_missing_key_names_a_similar_one(keys):
     """With the options of the command."""
     keys.cli("set", NFC, "v")
     for typed, words, meant in (
@@ -149,11 +142,11 @@ def test_a_missing_key_causes_a_hint_at_a_similar_one(keys):
         (f"watch {NFD} --for 1ms", "another key looks the same", f"watch '{NFC}' --for 1ms"),
         (f"set {NFD} w", "another key looks the same", f"set '{NFC}' w"),
     ):
-        said = run(keys, *typed.split())[2]
+        said = keys.run(*typed.split())[2]
         assert words in said
         assert f"\nhint: scuttled {meant}\n" in said
         unlike = typed.replace(NFD, "none").replace("svc", "none")
-        assert "hint" not in run(keys, *unlike.split())[2]
+        assert "hint" not in keys.run(*unlike.split())[2]
     at = ("--socket", keys.socket, "-m", "default")
     for typed, hint in (
         (("get", "a b*"), "-m default ls -l 'a b*'"),
@@ -161,7 +154,7 @@ def test_a_missing_key_causes_a_hint_at_a_similar_one(keys):
         (("ls", "--cuont"), "-m default ls --count"),
         (("forget", "nobody"), "members"),
     ):
-        said = run(keys, *at, *typed)[2]
+        said = keys.run(*at, *typed)[2]
         assert said.endswith(f"\nhint: scuttled --socket {keys.socket} {hint}\n"), typed
 
 
@@ -176,12 +169,12 @@ def test_a_table_shortens_revisions_and_values_unless_wide(daemon):
 
 
 def test_del_reports_the_number_of_keys_and_asks_before_it_deletes_by_prefix(keys):
-    assert run(keys, "del", "svc", "svcs/a", "no") == (0, "", "2 keys deleted from default\n")
+    assert keys.run("del", "svc", "svcs/a", "no") == (0, "", "2 keys deleted from default\n")
     words = "scuttled: nothing deleted: no key 'svc/*' in model default\n"
     assert keys.fails(1, "del", "svc/*") == f"{words}hint: scuttled del --dry-run --prefix svc/\n"
-    assert json.loads(run(keys, "del", "svc", "-j")[1])["count"] == 0
+    assert json.loads(keys.run("del", "svc", "-j")[1])["count"] == 0
     assert "--yes" in keys.fails(2, "del", "--prefix", "svc/")
-    assert run(keys, "del", "--prefix", "svc/", "--dry-run") == (
+    assert keys.run("del", "--prefix", "svc/", "--dry-run") == (
         *(0, "svc/db/port\nsvc/web/host\nsvc/web/port\n"),
         "would delete 3 keys from default\n",
     )
@@ -200,16 +193,16 @@ def test_arguments_of_call_are_json_if_valid_else_text(daemon):
         daemon.cli("-m", "log", "call", "append", text)
     items = ["red", 5, -5, "5", {"a": [1, None]}, "NaN", "-x", "a\tb"]
     assert json.loads(daemon.text("-m", "log", "get")) == items
-    (told,) = daemon.json("-m", "log", "call", "items")
-    assert told == {"v": 1, "model": "log", "operation": "items", "result": items}
+    (answer,) = daemon.json("-m", "log", "call", "items")
+    assert answer == {"v": 1, "model": "log", "operation": "items", "result": items}
     assert daemon.text("-m", "log", "call", "items").endswith("NaN\n-x\na\\tb\n")
     assert daemon.text("call", "get", "no") == "", "null is nothing"
-    assert (run(daemon, "call", "frob")[0], run(daemon, "call", "set", "k")[0]) == (1, 2)
+    assert (daemon.run("call", "frob")[0], daemon.run("call", "set", "k")[0]) == (1, 2)
     assert daemon.text("call", "set", "k", "v").strip() == daemon.json("get", "k")[0]["rev"]
 
 
 def test_models_are_created_by_a_write_or_a_command_and_can_be_dropped(daemon):
-    assert run(daemon, "model", "info", "tags")[0] == 1
+    daemon.fails(1, "model", "info", "tags")
     daemon.cli("-m", "tags", "set", "k", "v")
     (info,) = daemon.json("model", "info", "tags")
     assert (info["name"], info["type"], info["keys"]) == ("tags", "map", 1)
@@ -218,13 +211,13 @@ def test_models_are_created_by_a_write_or_a_command_and_can_be_dropped(daemon):
     assert "\ncall has key\tReturn whether" in shown
     assert "tags\tmap\t1\t0\t" in daemon.text("model", "ls")
     assert daemon.json("model", "create", "tags")[0]["created"] is False
-    assert run(daemon, "model", "create", "s", "--type", "set") == (0, "", "set s created\n")
-    assert run(daemon, "model", "drop", "tags")[0] == 2
+    assert daemon.run("model", "create", "s", "--type", "set") == (0, "", "set s created\n")
+    daemon.fails(2, "model", "drop", "tags")
     assert daemon.on_terminal("model", "drop", "tags", typed=b"n\n")[0] == 1
     assert daemon.on_terminal("model", "drop", "tags", typed=b"y\n")[0] == 0
     for again in (["create", "tags", "--type", "log"], ["drop", "tags", "--yes"]):
-        assert "model 'tags' was dropped" in run(daemon, "model", *again)[2]
-    assert run(daemon, "-m", "tags", "get", "k")[0] == 1
+        assert "model 'tags' was dropped" in daemon.run("model", *again)[2]
+    daemon.fails(1, "-m", "tags", "get", "k")
     assert daemon.json("model", "drop", "s", "--yes") == [{"v": 1, "model": "s", "count": 0}]
 
 
@@ -235,8 +228,7 @@ NEAR = ["aXb", "aXXb", "dir/x", "dir", "a", "b", "/x", "x", "a\\xb", "a\\", "a\\
 
 @pytest.fixture
 def odd(daemon):
-    with daemon.client() as client:
-        client.set_many({key: key for key in [*ODD, *NEAR]})
+    daemon.set_many({key: key for key in [*ODD, *NEAR]})
     return daemon
 
 

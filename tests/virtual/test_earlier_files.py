@@ -64,9 +64,9 @@ def test_a_state_directory_is_taken_over_whole(fleet, files, name):
     assert rows_of(daemon) == json.loads((files / f"{name}.json").read_text())
     shown = daemon.text("peers")
     assert all(peer in shown for peer in (files / name / "peers").read_text().split())
-    heard = daemon.text("on", "--cursor-file", str(files / f"{name}.on"), "--for", "1s")
-    assert heard.startswith("event\tlater\tbehind the cursor\t")
-    assert heard.count("\n") == 1
+    events = daemon.text("on", "--cursor-file", str(files / f"{name}.on"), "--for", "1s")
+    assert events.startswith("event\tlater\tbehind the cursor\t")
+    assert events.count("\n") == 1
 
 
 def test_a_signed_state_is_taken_over(fleet, files, monkeypatch):

@@ -55,8 +55,7 @@ def test_every_command_has_a_test():
 def test_a_pipe_receives_neither_headers_nor_colours_nor_messages(daemon):
     headers = set(" ".join(TABLES.values()).split())
     for command in COMMANDS:
-        done = daemon.cli(*command, "--color", "always", check=command[0] != "join")
-        out = done.stdout.decode()
+        out = daemon.text(*command, "--color", "always", check=command[0] != "join")
         assert "\x1b" not in out or command == ["get", "red"], command
         assert not headers.intersection(out.partition("\n")[0].split()), command
         is_silent = not SILENT.isdisjoint([command[0], " ".join(command[:2])])
@@ -82,7 +81,7 @@ def test_a_terminal_gets_a_table_with_a_header(daemon):
         assert all(len(line) <= 100 for line in lines), command
 
 
-def test_colour_can_be_refused(daemon):
+def test_colour_can_be_turned_off(daemon):
     for option, env, is_coloured in (
         ([], {"NO_COLOR": ""}, True),
         (["--color", "never"], {}, False),
@@ -109,7 +108,7 @@ def test_control_sequences_in_values_are_escaped_on_a_terminal(daemon):
     assert daemon.on_terminal("get", "evil") == (0, "\\x1b]0;owned\\x07\ttab\nline\\xff\n")
 
 
-def test_a_terminal_shows_what_was_set_and_how_long_ago(daemon):
+def test_set_and_watch_describe_a_write_on_a_terminal(daemon):
     rev = r"\d+\.[0-9a-f]{16}\.\d+"
     assert re.fullmatch(rf"k = v  \(rev {rev}\)\n", daemon.on_terminal("set", "k", "v")[1])
     shown = daemon.on_terminal("set", "new", "v", "--if-absent")[1]
@@ -130,7 +129,7 @@ def test_global_options_may_come_before_or_after_the_command(daemon):
         ("get k -m two", {"SCUTTLED_MODEL": "one"}, "two"),
         ("-m one get k -m two", {}, "two"),
     ):
-        assert daemon.cli(*args.split(), env=env).stdout.decode() == expected, args
+        assert daemon.text(*args.split(), env=env) == expected, args
     for args, env in ((["-jm", "one"], {}), (["-m", "one"], {"SCUTTLED_OUTPUT": "json"})):
         assert json.loads(daemon.cli("get", *args, "k", env=env).stdout)["value"] == "one"
     elsewhere = {"SCUTTLED_SOCKET": "/nowhere.sock"}
@@ -169,13 +168,11 @@ ERRORS = {
 
 def test_an_error_is_one_line_with_a_hint_or_one_json_object(daemon):
     for args, code in ((args, code) for code, text in ERRORS.items() for args in split(text)):
-        done = daemon.cli(*args, check=False, stdin=b"no tab here\n")
-        words = done.stderr.decode()
-        assert (args, done.returncode, done.stdout) == (args, code, b"")
+        *outcome, words = daemon.run(*args, stdin=b"no tab here\n")
+        *json_outcome, line = daemon.run("-j", *args, stdin=b"no tab here\n")
+        assert outcome == json_outcome == [code, ""], args
         assert re.fullmatch(r"scuttled: .+\n(hint: .+\n)?", words), args
-        done = daemon.cli("-j", *args, check=False, stdin=b"no tab here\n")
-        assert (args, done.returncode, done.stdout) == (args, code, b"")
-        error = json.loads(done.stderr)
+        error = json.loads(line)
         assert (error["v"], error["code"]) == (1, code)
         hint = f"hint: {error['hint']}\n" if error["hint"] else ""
         hint = hint.replace("scuttled -j ", "scuttled ")  # it may be the command itself, mended
@@ -186,7 +183,7 @@ def test_an_error_is_one_line_with_a_hint_or_one_json_object(daemon):
         assert "Examples:" in daemon.fails(2, *group), "its help"
 
 
-def test_a_daemon_that_does_not_answer_causes_75_after_the_timeout(daemon):
+def test_a_command_exits_with_75_if_the_daemon_does_not_answer_in_time(daemon):
     daemon.pause()
     for command in (["get", "k"], ["set", "k", "v"], ["status"], ["watch", "--no-reconnect"]):
         said = daemon.fails(75, *command, "--timeout", "200ms")

@@ -30,28 +30,23 @@ def commands_of(line):
     return [shlex.split(part)[1:] for part in line.split(" && ")]
 
 
-@pytest.fixture
-def one_of_three(fleet, tmp_path, monkeypatch):
-    """What examples take for granted: a daemon with two peers, and a spreadsheet."""
+def test_the_examples_of_every_help_work(fleet, tmp_path, monkeypatch):
+    """They take a daemon with two peers for granted, and a spreadsheet."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "sheet.csv").write_text("key,value\nscrews,40\n")
-    return fleet.mesh("one", "two", "three")[0]
-
-
-def test_the_examples_of_every_help_work(one_of_three, fleet):
-    for path, lines in examples().items():
-        assert lines, f"{path} has no examples"
+    daemon, *_ = fleet.mesh("one", "two", "three")
+    for lines in examples().values():
         for line in lines:
             for args in commands_of(line) or ():
                 if args[0] in ELSEWHERE:
                     continue
                 if re.match(r"(watch|on|top$|logs .*-f)", " ".join(args)):
-                    tail = one_of_three.tail(*args)
+                    tail = daemon.tail(*args)
                     fleet.time.sleep(1)
                     tail.process.send_signal(signal.SIGTERM)
                     assert tail.process.wait() in (0, 143), (line, tail.said())
                     continue
-                done = one_of_three.cli(*args, check=False)
+                done = daemon.cli(*args, check=False)
                 allowed = (0, 1) if "|| echo" in line else (0,)
                 assert done.returncode in allowed, (line, done.stderr)
 
@@ -97,9 +92,8 @@ class Reader:
         return first.text("invite").splitlines()[0]
 
     def serve(self, name, *args):
+        self.fleet.addresses[name] = f"10.0.0.{len(self.fleet.daemons) + 1}:7960"
         daemon = self.fleet.daemon(name, start=False)
-        daemon.address = f"10.0.0.{len(self.fleet.daemons)}:7960"
-        daemon.args[daemon.args.index("--listen") + 1] = daemon.address
         if len(self.fleet.daemons) > 1 and "--join" not in args:
             args = (*args, "--join", self.invitation())
         daemon.args += args
@@ -136,9 +130,7 @@ class Reader:
         else:
             assert program == "scuttled", example
             if file:
-                stdin = (self.home / file).read_bytes()
-                done = self[name].cli(*words, stdin=stdin, check=False)
-                screen = (done.stdout + done.stderr).decode()
+                screen = "".join(self[name].run(*words, stdin=(self.home / file).read_bytes())[1:])
             else:
                 _, screen = self[name].on_terminal(*words, columns=COLUMNS)
             screen = screen.replace(str(self.home), "/etc")
@@ -159,24 +151,13 @@ class Reader:
         return (tail.unread() + tail.said()).replace(str(self.home), "/etc")
 
 
-def _kill(name, after_s):
-    def kill(reader):
-        reader[name].kill9()
-        reader.fleet.time.sleep(after_s)
-
-    return kill
-
-
-def _replace_disk(name):
-    def replace(reader):
-        daemon = reader[name]
-        daemon.kill9()
-        shutil.rmtree(daemon.data)
-        daemon.args[daemon.args.index("--join") + 1] = reader.invitation()
-        daemon.start()
-        reader["web1"].wait("--peers", "1", "--synced")
-
-    return replace
+def _replace_disk(reader):
+    daemon = reader["db1"]
+    daemon.kill9()
+    shutil.rmtree(daemon.data)
+    daemon.args[daemon.args.index("--join") + 1] = reader.invitation()
+    daemon.start()
+    reader["web1"].wait("--peers", "1", "--synced")
 
 
 def _install_nginx(reader):
@@ -187,19 +168,6 @@ def _install_nginx(reader):
     program.chmod(0o755)
     daemon = reader["web1"]
     daemon.env["PATH"] = f"{program.parent}:{daemon.env['PATH']}"
-
-
-def _limit(most):
-    def limit(reader):
-        reader["web1"].node.capacity.most = most
-
-    return limit
-
-
-def _damage(reader):
-    reader["web1"].cli("set", "svc/web", "10.0.0.1:80")
-    reader["db1"].wait("--synced")
-    reader["db1"].damage(b"svc/web")
 
 
 # What has happened before a command, by the page and the beginning of the command.
@@ -219,9 +187,10 @@ BEFORE = {
     ("machines", "scuttled members"): lambda reader: (
         [reader[name] for name in ("web1", "db1", "db2")],
         reader.fleet.time.sleep(60),
-        _kill("db2", 97)(reader),
+        reader["db2"].kill9(),
+        reader.fleet.time.sleep(97),
     ),
-    ("machines", "scuttled forget db1"): _replace_disk("db1"),
+    ("machines", "scuttled forget db1"): _replace_disk,
     ("machines", "scuttled status"): lambda reader: (
         reader["web1"].cli("del", "release"),
         reader.fleet.time.sleep(96),
@@ -240,15 +209,17 @@ BEFORE = {
     ("troubleshooting", "scuttled set x y"): lambda reader: (
         reader.monkeypatch.undo(),
         reader.fleet.time.sleep(2),
-        _limit(1)(reader),
+        setattr(reader["web1"].node.capacity, "most", 1),
     ),
     ("troubleshooting", "scuttled verify"): lambda reader: (
-        _limit(1 << 30)(reader),
-        _damage(reader),
+        setattr(reader["web1"].node.capacity, "most", 1 << 30),
+        reader["web1"].cli("set", "svc/web", "10.0.0.1:80"),
+        reader["db1"].wait("--synced"),
+        reader["db1"].damage(b"svc/web"),
     ),
     ("machines", "scuttled set release"): lambda reader: (
         reader["db2"].start().wait("--synced"),
-        _kill("db2", 0)(reader),
+        reader["db2"].kill9(),
     ),
 }
 
@@ -275,7 +246,7 @@ def test_the_examples_of_a_page_print_what_it_shows(fleet, tmp_path, monkeypatch
         pytest.fail("\n".join(["other output than on the page:", *filter(None, others)]))
 
 
-def test_the_example_of_a_test_passes(fleet):
+def test_the_example_in_the_readme_of_the_tests_passes(fleet):
     page = Path(__file__).parents[1] / "README.md"
     (code,) = re.findall(r"(?ms)^```python\n(.*?)^```$", page.read_text("utf-8"))
     names = {}

@@ -37,7 +37,7 @@ def test_a_daemon_whose_database_is_locked_stops_without_an_error(fleet, monkeyp
     assert daemon.text("get", "k") == "v"
 
 
-def test_a_watch_goes_on_while_its_cursor_can_not_be_written(fleet, daemon, tmp_path):
+def test_a_watch_goes_on_while_its_cursor_cannot_be_written(fleet, daemon, tmp_path):
     folder = tmp_path / "cursors"
     with volume(folder, 64 << 10):
         options = ["--cursor-file", str(folder / "cursor")]
@@ -83,10 +83,10 @@ def test_deletions_here_and_elsewhere_make_room_on_a_full_disk(fleet):
     def set_until_refused(size):
         """Return the number of keys that were set before, and the error."""
         for number in range(200):
-            done = a.cli("set", f"{size}/{number}", "x" * size, check=False)
-            if done.returncode:
-                assert done.returncode == 74
-                return number, done.stderr.decode()
+            code, _, error = a.run("set", f"{size}/{number}", "x" * size)
+            if code:
+                assert code == 74
+                return number, error
         raise AssertionError("the disk is never full")
 
     with volume(a.data, 3 << 20):
@@ -111,15 +111,15 @@ def test_deletions_here_and_elsewhere_make_room_on_a_full_disk(fleet):
 
 @pytest.fixture
 def slow(monkeypatch):
-    """While `slow.stands`, no thread of a daemon gets anything from its disk.
+    """While `slow.hangs`, no thread of a daemon gets anything from its disk.
 
     Only threads may sync a file: the event loop would wait for the disk, and all links with it.
     """
-    disk = SimpleNamespace(stands=False, in_thread=False)
+    disk = SimpleNamespace(hangs=False, in_thread=False)
     sync = os.fsync
 
     async def beside(_, work, *args, **how):
-        while disk.stands:  # noqa: ASYNC110 - the test, which ends it, is no task
+        while disk.hangs:  # noqa: ASYNC110 - the test, which ends it, is no task
             await trio.sleep(0.1)
         disk.in_thread = True
         try:
@@ -134,20 +134,20 @@ def slow(monkeypatch):
     monkeypatch.setattr(VirtualMachine, "beside", beside)
     disk.check = partial(monkeypatch.setattr, os, "fsync", checked)
     yield disk
-    disk.stands = False
+    disk.hangs = False
     monkeypatch.undo()
 
 
-def test_a_disk_that_stands_still_delays_only_what_has_to_be_on_disk(fleet, slow):
+def test_a_disk_that_hangs_delays_only_what_has_to_be_saved(fleet, slow):
     a, b = fleet.daemon("a"), fleet.daemon("b")
     line = a.text("invite").strip()
     slow.check()
-    slow.stands = True
+    slow.hangs = True
     with b.tail("join", line) as join, a.tail("invite") as invite:
         fleet.time.sleep(1)
         assert a.ask("status")["peers_up"] == 0
         assert (join.said(), invite.said()) == ("", "")
-        slow.stands = False
+        slow.hangs = False
         assert "scuttled-" in invite.line()
         assert "\tup\ta\t" in join.line()
     b.wait("--peers", "1")

@@ -29,8 +29,8 @@ def test_no_command_sends_a_peers_text_to_a_terminal_as_it_is(daemon):
             assert not unsafe.search(screen), (command, screen)
             if command[0] in ("peers", "members", "ls"):
                 assert screen.count("\n") <= 3, f"{command}: a row of its own in {screen!r}"
-            done = daemon.cli("-j", *command, check=False)
-            lines = done.stdout.decode().splitlines(keepends=True) or [done.stderr.decode()]
+            _, out, err = daemon.run("-j", *command)
+            lines = out.splitlines(keepends=True) or [err]
             assert all(json.loads(line)["v"] == 1 for line in lines if line.startswith("{"))
             assert not unsafe.search("".join(lines)), command
 

@@ -20,10 +20,6 @@ def daemon(fleet):
     return daemon
 
 
-def _keys(daemon):
-    return daemon.ask("model_info", model="default")["keys"]
-
-
 @pytest.mark.parametrize("number", SIGNALS)
 def test_an_interrupted_export_leaves_the_old_file(daemon, tmp_path, number):
     daemon.cli("import", "--tsv", "-", stdin=MANY)
@@ -54,6 +50,6 @@ def test_an_interrupted_import_has_imported_nothing(daemon, tmp_path, number):
     import_.process.send_signal(number)
     assert import_.process.wait() == 128 + number
     assert import_.said() == "scuttled: interrupted: nothing imported\n"
-    assert _keys(daemon) == 0
+    assert daemon.text("ls", "--count") == "0\n"
     daemon.cli("import", "--tsv", str(file))
-    assert _keys(daemon) == KEYS
+    assert daemon.text("ls", "--count") == f"{KEYS}\n"

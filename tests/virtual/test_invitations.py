@@ -26,8 +26,8 @@ def _refused(inviter, joiner, line, reason):
     assert reason in error
     assert "keeps trying" not in error
     assert "hint: run scuttled invite there, then scuttled join LINE here" in error
-    until(lambda: reason in inviter.log()[before[0] :], "the log of the inviter")
-    until(lambda: reason in joiner.log()[before[1] :], "the log of the joiner")
+    inviter.wait_for_log(reason, before[0])
+    joiner.wait_for_log(reason, before[1])
     assert joiner.peers().keys() == {joiner.name}
 
 
@@ -54,10 +54,10 @@ def test_an_invitation_is_accepted_in_each_way(fleet, tmp_path, way):
         b.cli("join", "--file", str(tmp_path / "line"))
     b.wait("--peers", "1")
     assert "joined the cluster of a" in b.log()
-    until(lambda: "joined by invitation" in a.log(), "the log of the inviter")
+    a.wait_for_log("joined by invitation")
 
 
-def test_an_address_that_is_also_the_joiner_s_own_is_passed_over(fleet):
+def test_an_address_that_leads_to_the_joining_node_itself_is_skipped(fleet):
     """Docker gives 172.17.0.1 to each of its hosts."""
     a, b = fleet.daemon("a"), fleet.daemon("b")
     line = _invite(a)
@@ -103,11 +103,11 @@ def test_an_invalid_invitation_is_rejected_and_both_sides_log_the_reason(fleet):
     reason = "'other' and 'default' are different clusters"
     assert reason in said
     assert "hint: start both with the same --cluster NAME" in said
-    until(lambda: reason in a.log(), "the log of the inviter")
+    a.wait_for_log(reason)
     assert other.ask("status")["peers_up"] == 0
 
 
-def test_a_mistyped_line_is_neither_looked_up_nor_shown(fleet, monkeypatch):
+def test_a_mistyped_invitation_is_neither_looked_up_nor_shown(fleet, monkeypatch):
     """Taken for a name, a part of the secret would be sent to name servers."""
     a, b = fleet.daemon("a"), fleet.daemon("b")
     line = _invite(a)
@@ -116,8 +116,8 @@ def test_a_mistyped_line_is_neither_looked_up_nor_shown(fleet, monkeypatch):
         assert wrong[30:] not in b.fails(65, "join", wrong)
     assert b.peers().keys() == {"b"}
     assert "no invitation in standard input" in b.fails(65, "join", "-", stdin=b"\n")
-    c = fleet.daemon("c", args=["--join", line[:-3]], start=False).start(wait=False)
-    assert (c.ended(), "mistyped or cut off" in c.log()) == (65, True)
+    c = fleet.daemon("c", args=["--join", line[:-3]], start=False)
+    assert "mistyped or cut off" in c.fails_to_start(65)
 
 
 def test_a_cluster_in_the_clear_moves_to_tls_without_losing_a_write(fleet):
@@ -153,10 +153,7 @@ def test_a_cluster_in_the_clear_moves_to_tls_without_losing_a_write(fleet):
     for daemon in daemons:
         until(lambda d=daemon: d.state().keys() == written, "all writes")
         assert daemon.ask("status")["links_in_the_clear"] == 0
-        until(
-            lambda d=daemon: {m["name"]: m["address"] for m in d.members()} == fleet.addresses,
-            "all to be dialled back, by TLS",
-        )
+        until(lambda d=daemon: d.of_members("address") == fleet.addresses, "dials back by TLS")
 
 
 def test_a_joining_node_sends_its_secret_to_the_inviter_only(fleet):

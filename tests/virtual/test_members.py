@@ -1,16 +1,27 @@
 """Members of a cluster, and what is reported of machines that are not there."""
 
+import pytest
 from support.waiting import until
 
+from scuttled.cli import network_checks
 
-def test_all_members_are_listed_and_none_that_answers_can_be_forgotten(fleet):
+
+@pytest.fixture(autouse=True)
+def _doctor_dials_virtual_daemons(fleet, monkeypatch):
+    """On this machine, any program may listen at their addresses."""
+
+    def dial(end):
+        is_open = "{}:{}".format(*end[1]) in fleet.network.listeners
+        return network_checks.Attempt("ok" if is_open else "refused")
+
+    monkeypatch.setattr(network_checks, "_dial", dial)
+
+
+def test_all_members_are_listed_and_live_ones_cannot_be_forgotten(fleet):
     a, _, c = fleet.chain("a", "b", "c")
     rows = a.json("members")
-    assert [(row["name"], row["state"]) for row in rows] == [
-        ("a", "self"),
-        ("b", "up"),
-        ("c", "seen"),
-    ]
+    states = [(row["name"], row["state"]) for row in rows]
+    assert states == [("a", "self"), ("b", "up"), ("c", "seen")]
     assert (rows[2]["node"], rows[2]["address"]) == (c.ask("status")["node"], c.address)
     assert (rows[2]["life"], rows[2]["version"]) == (1, rows[0]["version"])
     for name, reason in (
@@ -69,7 +80,7 @@ def test_every_report_begins_with_a_machine_that_died(fleet):
         screen = a.on_terminal(*command.split())[1]
         assert line in screen.splitlines()[0]
         assert "scuttled forget db1" in " ".join(screen.split())
-        assert line in a.cli(*command.split(), check=False).stdout.decode().splitlines()[0]
+        assert line in a.run(*command.split())[1].splitlines()[0]
     assert line in a.text("top", "-n", "1")
     db1.start()
     for daemon in daemons:
@@ -79,7 +90,7 @@ def test_every_report_begins_with_a_machine_that_died(fleet):
     until(lambda: _is_missed(a), "db1 to be missed, though it was down a moment ago")
 
 
-def test_a_machine_that_was_shut_down_is_named_and_not_missed(fleet):
+def test_a_machine_that_was_shut_down_is_reported_as_stopped_and_is_no_problem(fleet):
     """Also where it is a configured peer, and by those that were not linked with it."""
     a, b, c = daemons = fleet.chain("a", "b", "c")
     assert c.json("leave") == [{"v": 1, "peers": 1}]
@@ -93,7 +104,7 @@ def test_a_machine_that_was_shut_down_is_named_and_not_missed(fleet):
     a.restart()
     fleet.time.sleep(30)
     assert not _is_missed(a), "all others were shut down"
-    found = a.cli("doctor", check=False).stdout.decode()
+    _, found, _ = a.run("doctor")
     checks = [line.split("\t")[0] for line in found.splitlines()]
     assert (checks[0], "peer" in checks) == ("machines", False)
     b.start()
@@ -102,7 +113,7 @@ def test_a_machine_that_was_shut_down_is_named_and_not_missed(fleet):
         until(lambda d=daemon: _summary(d) == "3 of 3 machines up", "all to be back")
 
 
-def test_a_machine_that_sleeps_at_times_is_away_and_not_missed(fleet):
+def test_a_machine_that_sleeps_at_times_is_reported_as_away_and_not_as_silent(fleet):
     a, laptop = fleet.mesh("a", "laptop")
     laptop._machine.steady_s = lambda: fleet.time.now_s() + 3600
     until(lambda: '"slept"' in a.text("-m", "_members", "ls", "-l"), "a to know that")

@@ -17,11 +17,6 @@ def known():
         yield MODELS
 
 
-def forget(known):
-    """A daemon that starts now knows them no more."""
-    del known["longest"], known["tags"]
-
-
 def filled(daemon):
     """With models of both types and another one; an export of all."""
     daemon.cli("model", "create", "best", "--type", "longest")
@@ -78,21 +73,18 @@ def test_an_invalid_type_is_refused_at_the_start(fleet):
         ("words", "is not a type: write it like package.module:Class"),
     ):
         daemon.serve_env["SCUTTLED_TYPES"] = text
-        before = len(daemon.log())
-        daemon.start(wait=False)
-        assert (daemon.ended(), words in daemon.log()[before:]) == (78, True)
+        assert words in daemon.fails_to_start(78)
 
 
 def test_a_daemon_without_the_types_of_its_state_does_not_start_and_imports_the_rest(fleet, known):
     a = fleet.daemon("a", env=ENV)
     file = filled(a)
     a.stop()
-    forget(known)
+    del known["longest"], known["tags"]
     a.serve_env.pop("SCUTTLED_TYPES")
-    a.start(wait=False)
-    assert a.ended() == 65
-    assert "model 'best' on disk has an unknown data type: longest" in a.log()
-    assert "serve --types" in a.log()
+    log = a.fails_to_start(65)
+    assert "model 'best' on disk has an unknown data type: longest" in log
+    assert "serve --types" in log
     b = fleet.daemon("b")
     said = b.fails(1, "import", "-", stdin=file)
     assert "skipped: best: this daemon does not know data type 'longest'" in said
@@ -136,7 +128,7 @@ def test_an_imported_model_keeps_its_clock_when_the_daemon_is_killed(fleet):
     assert b.clock("best") == a.clock("best")
 
 
-def test_of_an_older_export_all_but_users_types_is_imported(fleet):
+def test_an_older_export_is_imported_except_for_users_types(fleet):
     a, b = fleet.daemon("a", env=ENV), fleet.daemon("b", env=ENV)
     lines = [json.loads(line) for line in filled(a).splitlines()]
     older = [{k: v for k, v in line.items() if k not in ("updates", "clock")} for line in lines]

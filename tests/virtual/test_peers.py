@@ -27,8 +27,7 @@ def test_joined_peers_last_until_a_restart_and_saved_ones_until_part(fleet):
     b.wait("--key", "k=v")
     c.wait("--key", "k=v")
     a.stop()
-    offline = a.cli("config", "show", "--origin", env={"SCUTTLED_DATA": str(a.data)})
-    assert c.address in offline.stdout.decode()
+    assert c.address in a.text("config", "show", "--origin", env={"SCUTTLED_DATA": str(a.data)})
     a.start()
     a.wait("--peers", "1")
     assert a.peers().keys() == {"a", "c"}
@@ -38,7 +37,7 @@ def test_joined_peers_last_until_a_restart_and_saved_ones_until_part(fleet):
     assert a.peers().keys() == {"a"}
 
 
-def test_join_reports_an_unreachable_peer_and_part_takes_it_back(fleet):
+def test_join_reports_an_unreachable_peer_and_part_removes_it(fleet):
     a = fleet.daemon("a")
     for address, reason in ((a.address, "is this node"), ("127.0.0.1:1", "Connection refused")):
         said = a.fails(1, "join", address)
@@ -74,13 +73,13 @@ def test_nodes_behind_one_name_find_each_other_again_after_restarts(fleet):
     assert {row["configured"] for row in a.json("peers")} == {"", "all.test"}
     c.stop()
     warning = "no other node is linked: writes are not replicated"
-    until(lambda: warning in a.log(), "the warning")
+    a.wait_for_log(warning)
     fleet.time.sleep(30)
     assert a.log().count(warning) == 1
     assert "alone" in [problem["code"] for problem in a.ask("status")["diagnoses"]]
 
 
-def test_a_configured_peer_that_dials_first_is_not_missed(fleet):
+def test_a_configured_peer_that_dials_first_is_no_problem(fleet):
     """It was down when this node began, which dials it again only after a while."""
     a, b = fleet.mesh("a", "b")
     b.kill9()
@@ -92,7 +91,7 @@ def test_a_configured_peer_that_dials_first_is_not_missed(fleet):
     a.cli("status", "--check")
 
 
-def test_a_configured_peer_is_missed_until_it_is_forgotten(fleet):
+def test_a_dead_configured_peer_is_a_problem_until_it_is_forgotten(fleet):
     """Also one without disk, whose row in `members` is deleted minutes after it died."""
     a, b = fleet.mesh("a", "b")
     job = fleet.daemon("job", args=["--memory"])
@@ -127,10 +126,6 @@ def test_with_links_configured_no_other_peer_is_dialled_until_a_reload(fleet, tm
     b.wait("--key", "k=v")
 
 
-def _addresses(daemon):
-    return {row["name"]: row["address"] for row in daemon.members()}
-
-
 def _far_apart(fleet):
     """a, and b on another machine, which dials it."""
     fleet.addresses.update(a="10.77.0.1:7960", b="10.77.0.2:7960")
@@ -141,7 +136,7 @@ def _far_apart(fleet):
 def test_both_ends_of_a_link_learn_where_they_can_be_dialled(fleet):
     a, b = _far_apart(fleet)
     for daemon in (a, b):
-        until(lambda d=daemon: _addresses(d) == {"a": a.address, "b": b.address}, "addresses")
+        until(lambda d=daemon: d.of_members("address") == {"a": a.address, "b": b.address})
     assert all(row["reachable"] is True for row in a.json("members"))
     (status,) = b.json("status")
     assert (status["offered"], status["seen_as"]) == ([b.address], ["10.77.0.2"])
@@ -150,12 +145,12 @@ def test_both_ends_of_a_link_learn_where_they_can_be_dialled(fleet):
     assert "warning" not in a.log() + b.log()
 
 
-def test_a_node_behind_a_firewall_offers_no_address_and_says_so(fleet):
+def test_a_node_behind_a_firewall_offers_no_address_and_reports_that(fleet):
     a, b = _far_apart(fleet)
     del fleet.network.listeners[b.address]
     fleet.time.sleep(PROBED_S)
     for daemon in (a, b):
-        until(lambda d=daemon: _addresses(d) == {"a": a.address, "b": ""}, "addresses")
+        until(lambda d=daemon: d.of_members("address") == {"a": a.address, "b": ""})
     for table in ("members", "peers"):
         assert {row["name"]: row["reachable"] for row in a.json(table)} == {"a": True, "b": False}
         assert "- (dials out only)" in a.on_terminal(table)[1]

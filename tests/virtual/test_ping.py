@@ -1,7 +1,5 @@
 """Round trips over a link, and why there are none."""
 
-import json
-
 
 def test_a_linked_peer_is_pinged_by_name_id_and_address(fleet):
     a, b = fleet.chain("a", "b")
@@ -12,9 +10,8 @@ def test_a_linked_peer_is_pinged_by_name_id_and_address(fleet):
         assert [(name, where) for name, where, _ in lines] == [("a", node)] * 3
         assert all(0 < float(rtt_ms) < 5000 for _, _, rtt_ms in lines)
         assert b"3 round trips: min " in done.stderr
-    (row,) = map(json.loads, b.text("-j", "ping", "a", "-n", "1").splitlines())
-    assert row["v"] == 1
-    assert row["name"] == "a"
+    (row,) = b.json("ping", "a", "-n", "1")
+    assert (row["v"], row["name"]) == (1, "a")
 
 
 def test_ping_reports_why_there_is_no_answer(fleet):

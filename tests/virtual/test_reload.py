@@ -1,6 +1,7 @@
 """A configuration that is read again: what is applied, what is named, and what is refused."""
 
 import signal
+from unittest.mock import Mock
 
 import pytest
 from support.fleet import ONLY_CONFIGURED
@@ -64,9 +65,9 @@ def test_a_log_level_set_by_command_lasts_until_a_reload_or_a_restart(daemon, re
     assert 'log.level\t"info"\tdefault' in daemon.text(*shown)
 
 
-def test_users_who_may_not_write_may_again_after_a_reload(daemon, file, reload):
+def test_a_reload_sets_and_lifts_read_only(daemon, file, reload):
     assert reload('control.read_only = ["games"]\n').count("applied") == 1
-    assert daemon.cli("set", "k", "v", check=False).returncode == 77, "its user is not known here"
+    daemon.fails(77, "set", "k", "v")  # its user is not known here
     file.write_text("")
     daemon.send_signal(signal.SIGHUP)
     until(lambda: "control.read_only\t[]" in daemon.text("config", "show"))
@@ -81,7 +82,7 @@ def test_status_shows_what_was_refused_and_what_waits_for_a_restart(daemon, file
     ], "the name is set by a flag, which overrides the file"
     waiting = 'storage.sync\t"normal"\tdefault; "full" after a restart'
     assert waiting in daemon.text("config", "show", "--origin")
-    table = daemon.cli("status", env={"SCUTTLED_OUTPUT": "table"}).stdout.decode()
+    table = daemon.text("status", env={"SCUTTLED_OUTPUT": "table"})
     assert 'pending restart: storage.sync "normal" -> "full"' in table
 
     reload("[stroage]", code=78)
@@ -101,15 +102,13 @@ def test_a_bad_file_changes_nothing(daemon, file, reload):
         assert f"{file}{words}" in reload(f'log.level = "debug"\n{text}', code=78)
     assert daemon.text("config", "show", "--origin") == before
     daemon.send_signal(signal.SIGHUP)
-    until(lambda: "reload failed, nothing was changed: " in daemon.log())
+    daemon.wait_for_log("reload failed, nothing was changed: ")
     file.unlink()
-    assert str(file) in daemon.cli("reload", check=False).stderr.decode()
+    assert str(file) in daemon.fails(78, "reload")
 
 
-def test_users_who_can_not_be_looked_up_change_nothing(daemon, reload, monkeypatch):
-    def fail(user):
-        raise ConfigError("the directory of users does not answer")
-
+def test_a_reload_changes_nothing_if_users_cannot_be_looked_up(daemon, reload, monkeypatch):
+    fail = Mock(side_effect=ConfigError("the directory of users does not answer"))
     before = daemon.text("peers")
     monkeypatch.setattr(start_up, "uid_of", fail)
     reload('cluster.peers = ["127.0.0.1:1"]\ncontrol.read_only = ["games"]', code=78)

@@ -14,10 +14,8 @@ SERVERS = """\
 
 @pytest.fixture
 def home(tmp_path):
-    home = tmp_path / "etc"
-    home.mkdir()
-    (home / "t.j2").write_text(SERVERS)
-    return home
+    (tmp_path / "etc").mkdir()
+    return tmp_path / "etc"
 
 
 def render(daemon, home, source=SERVERS):

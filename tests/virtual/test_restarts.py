@@ -48,7 +48,7 @@ def test_every_change_is_reported_once_though_its_daemon_restarts(fleet, tmp_pat
         assert sorted(names) == sorted(wanted)
 
 
-def test_events_are_reported_though_the_daemon_was_away(fleet):
+def test_events_are_reported_that_were_emitted_while_the_daemon_was_down(fleet):
     """They were emitted at a peer, and there is no cursor file."""
     a, b = fleet.chain("a", "b")
     a.cli("emit", "old")
@@ -62,7 +62,7 @@ def test_events_are_reported_though_the_daemon_was_away(fleet):
     assert tail.process.wait() == 0
 
 
-def test_a_wait_goes_on_when_its_daemon_restarts_and_on_without_reconnecting_ends(fleet):
+def test_wait_outlives_a_restart_and_no_reconnect_does_not(fleet):
     a = fleet.daemon("a")
     waiting = _connected(fleet, a, "wait", "--key", "k=v")
     listening = _connected(fleet, a, "on", "--no-reconnect")
@@ -82,11 +82,11 @@ def test_a_restored_export_does_not_run_the_handlers_of_old_events_again(fleet, 
     old.cli("emit", "deployed", "2")  # while no program listens
     export = old.cli("export", "--all-models", "-").stdout
     begun = ("on", "--from-now", "--cursor-file", str(tmp_path / "begun"), "--for", "10s")
-    assert new.cli(*begun, check=False).returncode == 75
+    new.fails(75, *begun)
     with new.tail("on", "-j") as live:
         fleet.time.sleep(1)
         new.cli("import", "-", stdin=export)
         new.cli("emit", "deployed", "3")
         assert json.loads(live.line())["value"] == "3", "it listens from now on"
-    assert [row["value"] for row in new.json(*on)] == ["2", "3"], "2 was never heard"
+    assert [row["value"] for row in new.json(*on)] == ["2", "3"], "2 was not handled before"
     assert [row["value"] for row in new.json(*begun)] == ["3"]

@@ -5,11 +5,10 @@ import re
 from support.pki import certificate, written
 
 
-def refused(fleet, *args, **env):
-    """The exit code and the messages of a daemon that does not start."""
-    daemon = fleet.daemon("refused", args=args, env=env, start=False).start(wait=False)
-    del fleet.daemons["refused"]
-    return daemon.ended(), daemon.log()
+def refused(fleet, code, *args, **env):
+    """Return the messages of a daemon that ends with this exit code instead of starting."""
+    daemon = fleet.daemon(f"n{len(fleet.daemons)}", args=args, env=env, start=False)
+    return daemon.fails_to_start(code)
 
 
 def test_serve_prints_its_identity_and_its_paths(daemon):
@@ -20,7 +19,7 @@ def test_serve_prints_its_identity_and_its_paths(daemon):
     assert f"gossip   {daemon.address}  peers none" in lines
 
 
-def test_a_place_that_can_not_be_used_is_73_and_stays_as_it_is(fleet, tmp_path):
+def test_an_unusable_state_directory_exits_with_73_and_is_not_changed(fleet, tmp_path):
     (tmp_path / "file").write_text("mine")
     (tmp_path / "link").symlink_to("/nowhere/at/all")
     for name, words in (
@@ -28,41 +27,36 @@ def test_a_place_that_can_not_be_used_is_73_and_stays_as_it_is(fleet, tmp_path):
         ("file/below", "hint: "),
         ("link", "it is a link to /nowhere/at/all, which does not exist"),
     ):
-        code, said = refused(fleet, "--data", str(tmp_path / name))
-        assert (code, words in said) == (73, True), said
+        assert words in refused(fleet, 73, "--data", str(tmp_path / name))
     assert (tmp_path / "file").read_text() == "mine"
 
 
-def test_the_owner_of_a_daemon_can_not_be_restricted(fleet):
-    code, said = refused(fleet, SCUTTLED_READ_ONLY="root")
-    assert (code, "'root' can't be restricted: it owns the daemon" in said) == (78, True)
+def test_the_owner_of_a_daemon_cannot_be_restricted(fleet):
+    log = refused(fleet, 78, SCUTTLED_READ_ONLY="root")
+    assert "'root' can't be restricted: it owns the daemon" in log
 
 
-def test_a_wrong_configuration_is_78_with_file_and_reason(fleet, daemon, tmp_path):
+def test_an_invalid_configuration_exits_with_78_and_names_line_and_reason(fleet, daemon, tmp_path):
     file = tmp_path / "scuttled.toml"
     file.write_text('[gossip]\nlisen = "127.0.0.1"\n')
-    checked = daemon.cli("config", "check", str(file), check=False)
-    for code, said in (
-        (checked.returncode, checked.stderr.decode()),
-        refused(fleet, "--config", str(file)),
-        refused(fleet, SCUTTLED_CONFIG=str(file)),
+    for log in (
+        daemon.fails(78, "config", "check", str(file)),
+        refused(fleet, 78, "--config", str(file)),
+        refused(fleet, 78, SCUTTLED_CONFIG=str(file)),
     ):
-        assert (code, f"{file}:2: " in said, "did you mean 'listen'" in said) == (78, True, True)
+        assert (f"{file}:2: " in log, "did you mean 'listen'" in log) == (True, True)
 
 
 def test_http_beyond_this_machine_needs_a_certificate_and_a_token(fleet, tmp_path):
     args = ["--http", "0.0.0.0:7961"]
-    code, said = refused(fleet, *args)
-    assert (code, "needs a certificate\nhint: scuttled cert issue NAME" in said) == (78, True)
+    assert "needs a certificate\nhint: scuttled cert issue NAME" in refused(fleet, 78, *args)
     root = certificate("root", ca=True)
     leaf = certificate("a", by=root)
     files = written(tmp_path, ca_crt=root.pem, a_crt=leaf.pem, a_key=leaf.key_pem, token=b"short")
     for name, path in zip(("ca", "cert", "key"), files.values(), strict=False):
         args += [f"--tls-{name}", path]
-    code, said = refused(fleet, *args)
-    assert (code, "needs a token\nhint: (umask 077; head" in said) == (78, True)
-    code, said = refused(fleet, *args, "--http-token", files["token"])
-    assert (code, "no valid token in" in said) == (78, True)
+    assert "needs a token\nhint: (umask 077; head" in refused(fleet, 78, *args)
+    assert "no valid token in" in refused(fleet, 78, *args, "--http-token", files["token"])
 
 
 def test_a_flag_overrides_the_environment_the_file_and_the_default(fleet, tmp_path):
@@ -92,12 +86,12 @@ def test_the_template_is_a_valid_configuration_and_never_overwrites(fleet, tmp_p
     file = tmp_path / "new.toml"
     assert a.cli("config", "init", str(file)).stderr.decode() == f"{file} written\n"
     a.cli("config", "check", str(file))
-    assert a.cli("config", "init", str(file), check=False).returncode == 73
+    a.fails(73, "config", "init", str(file))
     assert a.cli("config", "init").stdout == file.read_bytes()
     assert f"data\t{a.env['HOME']}/.local/state/scuttled\n" in a.text("config", "paths")
 
 
-def test_in_memory_nothing_is_left_behind(fleet):
+def test_a_daemon_with_memory_keeps_nothing_on_disk(fleet):
     a = fleet.daemon("a", args=["--memory"])
     a.cli("set", "k", "v")
     assert a.text("get", "k") == "v"
@@ -106,6 +100,5 @@ def test_in_memory_nothing_is_left_behind(fleet):
     assert not a.data.exists()
 
 
-def test_words_beside_the_options_are_refused_unless_they_are_an_invitation(fleet):
-    code, said = refused(fleet, "--join", "db1", "db2")
-    assert (code, "unexpected argument" in said) == (2, True)
+def test_arguments_that_are_no_part_of_an_invitation_are_rejected(fleet):
+    assert "unexpected argument" in refused(fleet, 2, "--join", "db1", "db2")

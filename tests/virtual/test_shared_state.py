@@ -2,13 +2,6 @@
 
 from support.waiting import until
 
-from scuttled.errors import IOERR
-
-
-def _import(daemon, pairs, *args, check=True):
-    lines = "".join(f"{key}\t{value}\n" for key, value in pairs.items())
-    return daemon.cli(*args, "import", "--tsv", "-", stdin=lines.encode(), check=check)
-
 
 def test_signed_updates_pass_through_nodes_that_refuse_unsigned_ones(fleet):
     a = fleet.daemon("a", args=["--sign"])
@@ -19,8 +12,7 @@ def test_signed_updates_pass_through_nodes_that_refuse_unsigned_ones(fleet):
     c.wait("--key", "k=signed")
     stranger.wait("--key", "k=signed")
     stranger.cli("set", "k", "forged")
-    warning = "rejected updates in default from stranger: 1 not signed"
-    until(lambda: warning in b.log(), "b to refuse it")
+    b.wait_for_log("rejected updates in default from stranger: 1 not signed")
     assert b.ask("status")["doubted"]["not signed"]
     assert "doubted\t" in b.text("status")
     a.cli("set", "k", "again")
@@ -40,9 +32,7 @@ def test_a_state_that_was_written_without_signing_is_not_signed_later(fleet):
     a.cli("set", "k", "v")
     a.stop()
     a.args.append("--sign")
-    a.start(wait=False)
-    assert a.ended() == 78
-    assert "contains unsigned updates of node" in a.log()
+    assert "contains unsigned updates of node" in a.fails_to_start(78)
     a.args.remove("--sign")
     a.start()
     assert a.text("get", "k") == "v"
@@ -65,7 +55,7 @@ def test_verify_finds_and_repairs_contents_that_differ_under_equal_clocks(fleet)
     assert (done.stdout, b"no peer is linked" in done.stderr) == (b"", True)
     b = fleet.daemon("b", peers=["a"])
     fleet.wait_for_members(a, b)
-    _import(a, {f"key{number:03}": number for number in range(300)})
+    a.set_many({f"key{number:03}": str(number) for number in range(300)})
     for number in range(20):
         a.ask("set", model=f"m{number}", key="k", kind="text", value="v")
     fleet.wait_for_members(a, b)
@@ -75,11 +65,10 @@ def test_verify_finds_and_repairs_contents_that_differ_under_equal_clocks(fleet)
         assert {(row["name"], row["state"]) for row in found} == {(peer, "same")}
     b.damage(b"key123")
     for daemon in (a, b):
-        done = daemon.cli("-m", "default", "verify", check=False)
-        assert done.returncode == 1
-        assert b"equal clocks but different content" in done.stderr
-        assert b"default verify --repair" in done.stderr
-        assert done.stdout.decode().rstrip("\n").split("\t")[3:] == ["differs", "key123"]
+        code, out, err = daemon.run("-m", "default", "verify")
+        assert (code, out.rstrip("\n").split("\t")[3:]) == (1, ["differs", "key123"])
+        assert "equal clocks but different content" in err
+        assert "default verify --repair" in err
     a.cli("verify", "--repair")
     until(lambda: a.state() == b.state(), "equal states")
     assert len(a.state()) == 300
@@ -89,11 +78,11 @@ def test_verify_finds_and_repairs_contents_that_differ_under_equal_clocks(fleet)
             fleet.time.sleep(0.02)
     assert check.returncode in (0, 75), "updates under way are no difference"
     b.pause()
-    done = a.cli("-m", "default", "verify", "--timeout", "500ms", check=False)
-    assert (done.returncode, done.stdout.decode().split("\t")[3]) == (75, "silent")
+    code, out, _ = a.run("-m", "default", "verify", "--timeout", "500ms")
+    assert (code, out.split("\t")[3]) == (75, "silent")
 
 
-def test_verify_names_a_model_that_is_of_two_types(fleet):
+def test_verify_reports_a_model_whose_type_differs_between_nodes(fleet):
     a, b = fleet.daemon("a"), fleet.daemon("b")
     a.cli("model", "create", "jobs", "--type", "set")
     b.cli("-m", "jobs", "set", "two", "2")
@@ -106,15 +95,14 @@ def test_verify_names_a_model_that_is_of_two_types(fleet):
 
 def test_writes_beyond_max_size_are_refused_until_keys_are_deleted(fleet):
     a, b = fleet.mesh("a", "b", env={"SCUTTLED_MAX_SIZE": "1MB", "SCUTTLED_KEEP_DELETED": "100ms"})
-    pairs = [(f"key/{number}", "x" * 1000) for number in range(1300)]
-    more = dict(pairs[800:])
-    _import(a, dict(pairs[:800]))
-    done = _import(a, more, check=False)
-    assert done.returncode == IOERR
-    assert b" of 1.0 MB (storage.max_size)" in done.stderr
-    assert b"hint: delete unused data" in done.stderr
+    lines = [b"key/%d\t%s\n" % (number, b"x" * 1000) for number in range(1300)]
+    first, more = b"".join(lines[:800]), b"".join(lines[800:])
+    a.cli("import", "--tsv", "-", stdin=first)
+    error = a.fails(74, "import", "--tsv", "-", stdin=more)
+    assert " of 1.0 MB (storage.max_size)" in error
+    assert "hint: delete unused data" in error
     a.wait("--synced")
-    assert _import(b, more, check=False).returncode == IOERR, "what a peer sent counts, too"
+    b.fails(74, "import", "--tsv", "-", stdin=more)  # what a peer sent counts, too
     assert [problem["code"] for problem in b.ask("status")["diagnoses"]] == ["size"]
     b.cli("del", "--prefix", "key", "--yes")
     for daemon in (b, a):

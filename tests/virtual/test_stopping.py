@@ -1,24 +1,17 @@
 """Stopping is quick and orderly, whatever peers and callers do at the time."""
 
-import pytest
 from support.control_caller import RawCaller, request
 from support.strangers import Stranger
-from support.waiting import until
-
-
-@pytest.fixture
-def mesh(fleet):
-    return fleet.mesh("a", "b", "c")
 
 
 def _closed(daemon):
-    """Its log line about the end of the link to a."""
-    lines = [line for line in daemon.log().splitlines() if "link to a closed" in line]
-    return lines[0] if lines else ""
+    """Wait for its log line about the end of the link to a."""
+    daemon.wait_for_log("link to a closed")
+    return next(line for line in daemon.log_lines if "link to a closed" in line)
 
 
-def test_idle_links_callers_and_watches_do_not_delay_a_stop(fleet, mesh):
-    a, *others = mesh
+def test_idle_links_callers_and_watches_do_not_delay_a_stop(fleet):
+    a, *others = fleet.mesh("a", "b", "c")
     watch = a.begin("watch", "--no-reconnect")
     with RawCaller(a.socket) as caller:
         caller.say(request(1, "wait", model="default", key="never written"))
@@ -29,14 +22,14 @@ def test_idle_links_callers_and_watches_do_not_delay_a_stop(fleet, mesh):
     assert watch.wait() == 69
     assert "stopping on SIGTERM" in a.log()
     for other in others:
-        line = until(lambda o=other: _closed(o), "the end of the link to be logged")
+        line = _closed(other)
         assert line.startswith("info ")
         assert line.endswith("a stops"), "an announced end is no failure"
 
 
-def test_peers_and_callers_that_do_not_read_delay_a_stop_by_seconds(fleet, mesh):
+def test_peers_and_callers_that_do_not_read_delay_a_stop_by_seconds(fleet):
     """b is suspended, and all buffers are full: those to it and those to a caller."""
-    a, b, c = mesh
+    a, b, c = fleet.mesh("a", "b", "c")
     with RawCaller(a.socket) as caller, Stranger(a, "mute") as mute:
         mute.greet()
         mute.open()
@@ -48,8 +41,7 @@ def test_peers_and_callers_that_do_not_read_delay_a_stop_by_seconds(fleet, mesh)
         began_s = fleet.time.now_s()
         assert a.stop() == 0
         assert fleet.time.now_s() - began_s < 3
-    line = until(lambda: _closed(c), "the end of the link to be logged")
-    assert line.endswith("a stops"), "other peers get the announcement"
+    assert _closed(c).endswith("a stops"), "other peers get the announcement"
 
 
 def test_after_leave_the_unit_closes_the_sockets_and_after_a_stop_it_does_not(fleet, tmp_path):

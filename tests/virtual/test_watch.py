@@ -15,16 +15,7 @@ def columns(line, number=None):
     return line.split("\t")[:number]
 
 
-def keys_of(lines):
-    return [columns(line)[1] for line in lines]
-
-
-def write(daemon, keys, value="v", model="default"):
-    with daemon.client() as client:
-        client.set_many(dict.fromkeys(keys, value), model=model)
-
-
-def test_a_change_on_any_node_is_printed_at_once_with_all_that_is_known_of_it(fleet):
+def test_a_change_on_any_node_is_printed_at_once_with_all_its_fields(fleet):
     a, b = fleet.chain("a", "b")
     tail = watching(b, "-j")
     for daemon, command, *changes in (
@@ -44,10 +35,10 @@ def test_a_change_on_any_node_is_printed_at_once_with_all_that_is_known_of_it(fl
     assert tail.end(signal.SIGTERM) == []
 
 
-def test_all_models_are_watched_and_those_that_come_later(daemon):
+def test_models_that_are_created_later_are_watched_too(daemon):
     later, everything = watching(daemon, "-m", "later"), watching(daemon, "--all-models")
-    write(daemon, ["k"], "1")
-    write(daemon, ["first"], "2", model="later")
+    daemon.cli("set", "k", "1")
+    daemon.cli("-m", "later", "set", "first", "2")
     assert columns(later.line(), 3) == ["set", "first", "2"]
     one, two = (columns(line) for line in everything.lines(2))
     assert [one[:3], one[6:]] == [["set", "k", "1"], ["default"]]
@@ -71,24 +62,23 @@ def test_a_command_is_run_for_each_change_in_order(daemon, tmp_path):
 
 
 def test_once_ends_with_the_code_of_its_command(daemon):
-    write(daemon, ["k"])
+    daemon.cli("set", "k", "v")
     for options, command, code in (
         (["--once"], ["sh", "-c", "exit 7"], 7),
         (["-n", "1"], ["sh", "-c", "exit 7"], 0),
         (["--once"], ["sh", "-c", "kill -9 $$"], 137),
         (["--once"], ["true", "-j", "--help"], 0),
     ):
-        done = daemon.cli("watch", "--snapshot", *options, "--", *command, check=False)
-        assert (command, done.returncode) == (command, code)
+        assert daemon.run("watch", "--snapshot", *options, "--", *command)[0] == code, command
 
 
-def test_the_cursor_is_noted_after_each_change(daemon, tmp_path):
+def test_the_cursor_is_saved_after_each_change(daemon, tmp_path):
     """So one that is killed between two changes repeats none."""
     file, copy = tmp_path / "cursor", tmp_path / "copy"
     tail = watching(daemon, "--cursor-file", str(file))
     for number in range(3):
         daemon.cli("set", f"{number}", "v")
-        assert keys_of([tail.line()]) == [f"{number}"]
+        assert columns(tail.line())[1] == f"{number}"
         daemon.cli("get", f"{number}")
         copy.write_bytes(file.read_bytes())
         daemon.cli("set", "next", f"{number}")
@@ -98,11 +88,12 @@ def test_the_cursor_is_noted_after_each_change(daemon, tmp_path):
 
 
 def test_a_first_run_without_a_change_remembers_where_it_began(daemon, tmp_path):
-    write(daemon, ["before"])
+    daemon.cli("set", "before", "v")
     for number, options in enumerate(([], ["--all-models"], ["-m", "later"])):
         file = tmp_path / f"{number}"
         file.touch()  # as mktemp does
         options = ["watch", "--cursor-file", str(file), *options]
-        assert daemon.cli(*options, "--for", "50ms", check=False).returncode == 75
-        write(daemon, [f"after {number}"], model="later" if "later" in options else "default")
-        assert keys_of(daemon.text(*options, "--once").splitlines()) == [f"after {number}"]
+        daemon.fails(75, *options, "--for", "50ms")
+        daemon.set_many({f"after {number}": "v"}, "later" if "later" in options else "default")
+        (line,) = daemon.text(*options, "--once").splitlines()
+        assert columns(line)[1] == f"after {number}"
