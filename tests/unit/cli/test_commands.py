@@ -3,6 +3,7 @@
 import json
 import resource
 import time
+from contextlib import redirect_stdout
 from unittest.mock import Mock
 
 import pytest
@@ -184,8 +185,8 @@ def test_each_attempt_of_wait_has_time_for_an_answer(scuttled, monkeypatch):
 
 def test_set_needs_no_standard_output(daemon, scuttled, monkeypatch):
     monkeypatch.setenv("SCUTTLED_OUTPUT", "table")
-    monkeypatch.setattr("sys.stdout", None)
-    assert scuttled("set", "k", "v").code == 0
+    with redirect_stdout(None):
+        assert scuttled("set", "k", "v").code == 0
 
 
 def test_version_exits_with_76_for_a_daemon_of_another_protocol(daemon, scuttled):
