@@ -11,12 +11,5 @@ def test_pauses_double_up_to_the_maximum_until_a_success():
 
 
 def test_with_a_random_source_a_pause_is_any_part_of_the_full_one():
-    drawn = []
-
-    def uniform(low, high):
-        drawn.append((low, high))
-        return high / 2
-
-    backoff = Backoff(1.0, 3.0, uniform)
-    assert [backoff.next_s() for _ in range(3)] == [0.5, 1.0, 1.5]
-    assert drawn == [(0.0, 1.0), (0.0, 2.0), (0.0, 3.0)]
+    backoff = Backoff(1.0, 3.0, uniform=lambda low, high: (low, high))
+    assert [backoff.next_s() for _ in range(3)] == [(0.0, 1.0), (0.0, 2.0), (0.0, 3.0)]

@@ -1,9 +1,9 @@
-import importlib.util
 import pickle
 import shlex
 import sys
 import traceback
 from importlib import metadata
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,7 +21,7 @@ def test_a_traceback_shows_the_hint():
 @pytest.mark.parametrize(
     "error", [Unavailable("no", code=3, hint="do this"), TooManySources("m", "too many")]
 )
-def test_an_error_can_come_from_another_process(error):
+def test_an_error_can_be_pickled(error):
     for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
         copy = pickle.loads(pickle.dumps(error, protocol))  # noqa: S301
         assert (repr(copy), vars(copy)) == (repr(error), vars(error))
@@ -37,12 +37,9 @@ def test_the_hint_installs_the_extra_into_this_python():
     assert [word.partition(">=")[0] for word in words[3:]] == ["cryptography"]
 
 
-def test_the_hint_is_one_for_the_tool_that_installed_it(monkeypatch, tmp_path):
+def test_without_pip_the_hint_uses_uv_or_pipx(monkeypatch, tmp_path):
     """Neither `uv tool install` nor `pipx install` puts pip beside the program."""
-    find_spec = importlib.util.find_spec
-    monkeypatch.setattr(
-        importlib.util, "find_spec", lambda name: None if name == "pip" else find_spec(name)
-    )
+    monkeypatch.setitem(sys.modules, "pip", None)
     hint = not_installed("signing", "secure").hint
     assert hint.startswith(f"uv pip install --python {sys.executable} 'cryptography>=")
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
@@ -52,10 +49,7 @@ def test_the_hint_is_one_for_the_tool_that_installed_it(monkeypatch, tmp_path):
 
 
 def test_without_an_installation_there_is_no_hint(monkeypatch):
-    def none(name):
-        raise metadata.PackageNotFoundError(name)
-
-    monkeypatch.setattr(metadata, "requires", none)
+    monkeypatch.setattr(metadata, "requires", Mock(side_effect=metadata.PackageNotFoundError))
     assert not_installed("signing", "secure").hint == ""
 
 

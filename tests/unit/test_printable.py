@@ -87,7 +87,7 @@ def test_an_odd_but_harmless_name_is_accepted(odd):
 
 
 @pytest.mark.parametrize("odd", [*CONTROLS, *FORMATS])
-def test_reasons_of_an_end_are_escaped(odd):
+def test_the_reason_in_a_bye_or_error_is_escaped(odd):
     for end in (Bye(9, f"a{odd} stops"), ErrorMessage(1, f"a{odd} stops")):
         assert read_again(end) == end._replace(words=one_line(end.words))
         assert one_line(end.words).isprintable()

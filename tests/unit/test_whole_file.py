@@ -9,9 +9,13 @@ import pytest
 from scuttled.whole_file import replacing, sync_folder
 
 
-def test_the_old_file_remains_until_the_end_and_after_an_error(tmp_path):
-    path = tmp_path / "file"
-    path.write_bytes(b"old")
+@pytest.fixture
+def path(tmp_path):
+    (tmp_path / "file").write_bytes(b"old")
+    return tmp_path / "file"
+
+
+def test_the_old_file_remains_until_the_end_and_after_an_error(path, tmp_path):
     with pytest.raises(KeyboardInterrupt), replacing(path, tmp_path / "new") as file:  # noqa: PT012
         file.write(b"half")
         raise KeyboardInterrupt
@@ -25,10 +29,8 @@ def test_the_old_file_remains_until_the_end_and_after_an_error(tmp_path):
 
 
 @pytest.mark.parametrize("text", [b"new", b"", b"much longer than before"])
-def test_a_file_that_is_a_mount_is_overwritten_and_keeps_its_rights(tmp_path, monkeypatch, text):
+def test_a_file_that_is_a_mount_is_overwritten_and_keeps_its_rights(path, monkeypatch, text):
     """As /etc/hosts in a container: the kernel refuses to replace it."""
-    path = tmp_path / "file"
-    path.write_bytes(b"before")
     path.chmod(0o604)
     inode = path.stat().st_ino
 
@@ -42,45 +44,38 @@ def test_a_file_that_is_a_mount_is_overwritten_and_keeps_its_rights(tmp_path, mo
         full.setattr(os, "posix_fallocate", allocate_some)
         with pytest.raises(OSError, match="No space"), replacing(path):
             pass
-    assert path.read_bytes() == b"before"
-    with replacing(path, tmp_path / "file.new", mode=0o600) as file:
+    assert path.read_bytes() == b"old"
+    with replacing(path, path.with_name("new"), mode=0o600) as file:
         file.write(text)
     assert path.read_bytes() == text
     assert (path.stat().st_ino, path.stat().st_mode & 0o777) == (inode, 0o604)
-    assert os.listdir(tmp_path) == ["file"]
+    assert os.listdir(path.parent) == ["file"]
 
 
-def test_a_file_that_cannot_be_made_is_an_error_at_once(tmp_path):
-    (tmp_path / "file.new").mkdir()
-    with (
-        pytest.raises(OSError, match="directory"),
-        replacing(tmp_path / "file", tmp_path / "file.new"),
-    ):
+def test_a_file_that_cannot_be_made_is_an_error_at_once(path, tmp_path):
+    (tmp_path / "new").mkdir()
+    with pytest.raises(OSError, match="directory"), replacing(path, tmp_path / "new"):
         pytest.fail("there is nothing to write to")
-    assert not (tmp_path / "file").exists()
+    assert path.read_bytes() == b"old"
 
 
-def test_a_file_keeps_its_mode_and_ignores_the_file_of_a_killed_writer(tmp_path):
-    old = tmp_path / "old"
-    old.write_bytes(b"")
-    old.chmod(0o640)
-    for path, mode in ((old, 0o640), (tmp_path / "new", 0o600)):
-        with replacing(path, tmp_path / "unfinished") as file:
+def test_a_file_keeps_its_mode_and_ignores_the_file_of_a_killed_writer(path, tmp_path):
+    path.chmod(0o640)
+    left = tmp_path / "unfinished"
+    for target, mode in ((path, 0o640), (tmp_path / "new", 0o600)):
+        left.write_bytes(b"much longer than what comes")
+        left.chmod(0o644)
+        with replacing(target, left) as file:
             assert os.stat(file.fileno()).st_mode & 0o777 == mode, "from its first byte on"
-        assert path.stat().st_mode & 0o777 == mode
-    left = tmp_path / "file.new"
-    left.write_bytes(b"much longer than what comes")
-    left.chmod(0o644)
-    with replacing(tmp_path / "file", left, mode=0o600) as file:
-        file.write(b"new")
-    assert (tmp_path / "file").read_bytes() == b"new"
-    assert (tmp_path / "file").stat().st_mode & 0o777 == 0o600
+            file.write(b"new")
+        assert (target.read_bytes(), target.stat().st_mode & 0o777) == (b"new", mode)
+    with replacing(path, mode=0o600):
+        pass
+    assert path.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root gives files away")
-def test_a_replaced_file_keeps_its_owner(tmp_path):
-    path = tmp_path / "file"
-    path.write_bytes(b"")
+def test_a_replaced_file_keeps_its_owner(path, tmp_path):
     os.chown(path, 12, 34)
     with replacing(path, tmp_path / "unfinished") as file:
         file.write(b"new")

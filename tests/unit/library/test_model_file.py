@@ -104,7 +104,7 @@ def test_flipped_bits_cuts_and_added_bytes_are_noticed():
             refused(junk + data)
 
 
-def test_another_file_is_refused_with_what_it_is():
+def test_a_file_of_another_kind_is_refused_and_its_kind_is_named():
     for data, words in (
         (b"", "is empty"),
         (b'{"v":1,"format":"scuttled"}\n', "scuttled import"),
@@ -120,7 +120,7 @@ def test_another_file_is_refused_with_what_it_is():
         assert words in refused(data)
 
 
-def test_a_file_is_verified_and_reported_as_a_stream_is():
+def test_loading_verifies_signatures_and_calls_callbacks():
     """A forged update in it must not silence its source (I4)."""
     author = signing_author(b"s" * 32)
     assert author.node_id == signing_author(b"s" * 32).node_id != signing_author().node_id
@@ -146,7 +146,7 @@ def test_a_file_opened_as_text_is_refused(tmp_path):
         load(Map(), file)
 
 
-def test_a_file_without_a_check_is_loaded_and_differs_in_that_alone():
+def test_an_old_file_is_loaded_and_differs_only_in_the_checksum():
     model = Map("m")
     with pytest.warns(UncheckedFile, match="no checksum.*save it again"):
         assert load(model, io.BytesIO(OLD)) == 3

@@ -93,7 +93,7 @@ def test_a_program_that_may_have_forgotten_takes_a_new_life(tmp_path, happens, r
         assert (state.author.life, state.renewed) == (life, "")
 
 
-def test_without_a_whole_identity_it_is_a_new_node_with_the_same_models(tmp_path):
+def test_without_its_identity_a_program_is_a_new_node_with_the_same_models(tmp_path):
     before = run_once(tmp_path)
     (tmp_path / "identity").unlink()
     with StateDirectory(tmp_path) as state:
@@ -101,7 +101,7 @@ def test_without_a_whole_identity_it_is_a_new_node_with_the_same_models(tmp_path
         assert state.open(Map, "m") == {"k": 1}
 
 
-def test_every_flipped_bit_of_the_note_of_the_end_is_noticed(tmp_path):
+def test_every_flipped_bit_of_the_file_ended_is_noticed(tmp_path):
     """See storage/test_damage.py for the identity."""
     run_once(tmp_path)
     data = (tmp_path / "ended").read_bytes()
@@ -145,7 +145,7 @@ def test_a_program_removes_what_a_killed_one_was_writing(tmp_path, monkeypatch):
     assert not [path.name for path in tmp_path.iterdir() if path.name.startswith(".")]
 
 
-def test_writes_after_the_end_are_of_another_life(tmp_path):
+def test_writes_after_close_have_another_source_and_are_not_saved(tmp_path):
     with StateDirectory(tmp_path) as state:
         model = state.open(Map, "m")
         source = state.author.source

@@ -33,5 +33,5 @@ def test_the_first_and_the_only_error_of_a_group_are_found():
         (trio.BrokenResourceError(), "BrokenResourceError"),
     ],
 )
-def test_an_error_has_the_message_of_its_best_source(error, words):
+def test_an_error_is_described_by_its_errno_message_or_type(error, words):
     assert describe(error) == words

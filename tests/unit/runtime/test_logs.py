@@ -13,26 +13,8 @@ import warnings
 import pytest
 from support.volumes import fill, volume
 
-from scuttled.runtime.logs import (
-    BYTES_MAX,
-    FROM_STRANGERS,
-    KINDS_MAX,
-    LINES_MAX,
-    MESSAGE_BYTES_MAX,
-    MINUTE_S,
-    ORIGIN_MAX,
-    SAME_MAX,
-    STRANGERS_MAX,
-    TROUBLE_MAX,
-    LogRing,
-    Repeats,
-    UnblockedOutput,
-    change_logging,
-    kept_lines,
-    log_repeats,
-    set_up_logging,
-    stderr_is_journal,
-)
+from scuttled.runtime import logs
+from scuttled.runtime.logs import TROUBLE_MAX, LogRing, Repeats, UnblockedOutput, set_up_logging
 
 logger = logging.getLogger("scuttled.gossip.gossip")
 LEVELS = ("debug", "info", "warning", "error", "critical")
@@ -121,7 +103,7 @@ def test_auto_selects_the_journal_only_if_stderr_is_the_journal(log):
     logger.info("m")
     assert log() == ["<6>m"]
     for stream in (f"{status.st_dev}:{status.st_ino + 1}", "", "8", "a:b", "0:0"):
-        assert not stderr_is_journal({"JOURNAL_STREAM": stream})
+        assert not logs.stderr_is_journal({"JOURNAL_STREAM": stream})
 
 
 def test_level_and_format_change_while_tracebacks_and_counts_stay(log):
@@ -129,10 +111,10 @@ def test_level_and_format_change_while_tracebacks_and_counts_stay(log):
     logger.info("no")
     for _ in range(30):
         logger.warning("again")
-    change_logging("info", "journal")
+    logs.change_logging("info", "journal")
     logger.info("yes")
     fail()
-    log_repeats(rest=True)
+    logs.log_repeats(rest=True)
     first, second, *_, last = log()
     assert (first, second) == ("<6>yes", "<3>accept failed")
     assert last == "<4>again (28 more like it in the last minute)"
@@ -144,7 +126,7 @@ def test_lines_are_kept_from_info_on_and_debug_lines_at_that_level(log, level):
     for name in LEVELS:
         getattr(logger, name)("m")
     fail()
-    kept = [f"{line.level} {line.message}" for line in kept_lines().since(0)]
+    kept = [f"{line.level} {line.message}" for line in logs.kept_lines().since(0)]
     expected = ["debug m", "info m", "warning m", "error m", "error m", f"error {ERROR}"]
     assert kept == expected[level != "debug" :]
 
@@ -164,7 +146,7 @@ def logged(repeats, records, at_s=0.0):
 
 @pytest.mark.parametrize(
     ("level", "most"),
-    [("INFO", SAME_MAX), ("WARNING", TROUBLE_MAX), ("ERROR", TROUBLE_MAX), ("DEBUG", 100)],
+    [("INFO", logs.SAME_MAX), ("WARNING", TROUBLE_MAX), ("ERROR", TROUBLE_MAX), ("DEBUG", 100)],
 )
 def test_lines_that_differ_only_in_numbers_are_the_same(level, most):
     repeats, level = Repeats(), getattr(logging, level)
@@ -181,15 +163,15 @@ def test_lines_that_differ_only_in_numbers_are_the_same(level, most):
     [
         ([f"web{i}" for i in range(30)] + [f"db-{i}" for i in range(20)], {}, 50),
         ([f"10.0.0.{i}:79" for i in range(20)] + [f"[fe80::{i}]:79" for i in range(20)], {}, 40),
-        ([f"w{i}x" for i in range(2 * KINDS_MAX)], {}, ORIGIN_MAX),
-        ([f"10.0.0.{i}:{i}, it speaks HTTP" for i in range(100)], FROM_STRANGERS, 1),
-        (["x" * i for i in range(100)], FROM_STRANGERS, STRANGERS_MAX),
+        ([f"w{i}x" for i in range(2 * logs.KINDS_MAX)], {}, logs.ORIGIN_MAX),
+        ([f"10.0.0.{i}:{i}, it speaks HTTP" for i in range(100)], logs.FROM_STRANGERS, 1),
+        (["x" * i for i in range(100)], logs.FROM_STRANGERS, logs.STRANGERS_MAX),
     ],
 )
 def test_different_names_are_logged_up_to_a_limit_and_strangers_once_per_cause(texts, more, count):
     repeats = Repeats()
     assert logged(repeats, (record("link to %s", text, **more) for text in texts)) == count
-    assert len(repeats._kinds) <= KINDS_MAX
+    assert len(repeats._kinds) <= logs.KINDS_MAX
 
 
 def test_repeats_are_counted_each_minute():
@@ -198,14 +180,14 @@ def test_repeats_are_counted_each_minute():
 
     repeats = Repeats()
     logged(repeats, full(95))
-    assert repeats.due(MINUTE_S - 1) == []
-    ((last, count),) = repeats.due(MINUTE_S)
+    assert repeats.due(logs.MINUTE_S - 1) == []
+    ((last, count),) = repeats.due(logs.MINUTE_S)
     assert (last.getMessage(), count) == ("full", 95 - TROUBLE_MAX)
-    assert logged(repeats, full(7), MINUTE_S + 1) == 0
-    ((_, count),) = repeats.due(2 * MINUTE_S)
+    assert logged(repeats, full(7), logs.MINUTE_S + 1) == 0
+    ((_, count),) = repeats.due(2 * logs.MINUTE_S)
     assert count == 7
-    assert repeats.due(3 * MINUTE_S) == []
-    assert logged(repeats, full(1), 3 * MINUTE_S + 1) == 1, "there was none for a minute"
+    assert repeats.due(3 * logs.MINUTE_S) == []
+    assert logged(repeats, full(1), 3 * logs.MINUTE_S + 1) == 1, "there was none for a minute"
 
 
 # --- lines in memory ---
@@ -221,21 +203,21 @@ def ring_of(*messages):
 def test_a_reader_is_woken_and_finds_all_new_lines():
     ring, seen = ring_of("a", "b"), []
     with ring.readers.add(lambda: seen.append(ring.since(1))):
-        ring.append(1, "info", "scuttled", "ü" * MESSAGE_BYTES_MAX)
+        ring.append(1, "info", "scuttled", "ü" * logs.MESSAGE_BYTES_MAX)
     ring.append(1, "info", "scuttled", "file \udcff")
-    cut = "ü" * (MESSAGE_BYTES_MAX // 2) + "... (32,768 bytes)"
+    cut = "ü" * (logs.MESSAGE_BYTES_MAX // 2) + "... (32,768 bytes)"
     assert [line.message for line in seen[0]] == ["b", cut]
     assert [line.message for line in ring.since(3)] == ["file \\udcff"]
     assert ring.since(ring.end) == LogRing().since(0) == []
 
 
 def test_the_oldest_lines_are_removed_beyond_the_limits():
-    ring = ring_of(*"x" * (LINES_MAX + 10))
-    assert [line.number for line in ring.since(5)] == list(range(10, LINES_MAX + 10))
-    message = "\N{GRINNING FACE}" * (MESSAGE_BYTES_MAX // 4)
+    ring = ring_of(*"x" * (logs.LINES_MAX + 10))
+    assert [line.number for line in ring.since(5)] == list(range(10, logs.LINES_MAX + 10))
+    message = "\N{GRINNING FACE}" * (logs.MESSAGE_BYTES_MAX // 4)
     kept = ring_of(*[message] * 1000).since(0)
-    assert len(kept) == BYTES_MAX // MESSAGE_BYTES_MAX
-    assert sum(len(line.message.encode()) for line in kept) == BYTES_MAX
+    assert len(kept) == logs.BYTES_MAX // logs.MESSAGE_BYTES_MAX
+    assert sum(len(line.message.encode()) for line in kept) == logs.BYTES_MAX
 
 
 # --- output that is not read ---

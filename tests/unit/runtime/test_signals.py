@@ -2,7 +2,7 @@
 
 import os
 import signal
-import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
@@ -78,7 +78,6 @@ def test_outside_the_main_thread_there_are_no_signals():
             assert signals.stop is None
 
     before = actions()
-    thread = threading.Thread(target=trio.run, args=(run,))
-    thread.start()
-    thread.join()
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(trio.run, run).result()
     assert actions() == before

@@ -25,7 +25,7 @@ from scuttled.runtime.systemd import (
 def systemd(tmp_path):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.bind(str(tmp_path / "notify"))
-        sock.settimeout(60)
+        sock.setblocking(False)  # a datagram is there as soon as it is sent
         yield sock
 
 

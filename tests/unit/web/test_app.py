@@ -36,9 +36,7 @@ async def site():
 
         async def ask(method, target, body=b"", **headers):
             given = {"content-type": "text/plain", **headers}
-            named = [
-                (name.replace("_", "-").encode(), text.encode()) for name, text in given.items()
-            ]
+            named = [(key.replace("_", "-").encode(), text.encode()) for key, text in given.items()]
             request = Request.of(method, target.encode(), named)._replace(body=body)
             return await respond(request, client, Metrics().answer)
 
@@ -112,10 +110,8 @@ async def test_changes_are_sent_at_once_as_events_with_cursors(monkeypatch):
         await answer.body.aclose()
         answer.close()
         events = [json.loads(text) for text in re.findall("(?m)^data: (.*)$", sent)]
-        assert [(event["op"], event.get("value", "")) for event in events] == [
-            ("set", "v"),
-            ("live", ""),
-        ]
+        found = [(event["op"], event.get("value", "")) for event in events]
+        assert found == [("set", "v"), ("live", "")]
         assert len(re.findall("(?m)^id: .+$", sent)) == 2
 
 

@@ -8,7 +8,7 @@ from scuttled.web.messages import Request
 
 
 @pytest.mark.parametrize(
-    ("said", "at_r1", "absent"),
+    ("headers", "at_r1", "absent"),
     [
         ({}, "", ""),
         ({"if-match": '"r1"'}, "", "If-Match"),
@@ -24,16 +24,16 @@ from scuttled.web.messages import Request
         ({"if-match": '"r1"', "if-none-match": "*"}, "If-None-Match", "If-Match"),
     ],
 )
-def test_conditions_hold_as_rfc_9110_says(said, at_r1, absent):
-    assert (unmet_condition(said, "r1"), unmet_condition(said, "")) == (at_r1, absent)
+def test_conditions_hold_as_rfc_9110_says(headers, at_r1, absent):
+    assert (unmet_condition(headers, "r1"), unmet_condition(headers, "")) == (at_r1, absent)
 
 
-def test_tags_in_several_headers_are_one_list_and_what_is_no_tag_is_refused():
+def test_tags_in_several_headers_are_one_list_and_invalid_tags_are_refused():
     given = [(b"if-match", b'"r0"'), (b"if-match", b'"r1"')]
     assert unmet_condition(Request.of("GET", b"/", given).headers, "r1") == ""
-    for said in ("r1", "", '"r1', '"r1" "r2"', '"r1", r2', "*, *", '*, "r1"'):
+    for tags in ("r1", "", '"r1', '"r1" "r2"', '"r1", r2', "*, *", '*, "r1"'):
         with pytest.raises(UsageError, match="If-Match"):
-            unmet_condition({"if-match": said}, "r1")
+            unmet_condition({"if-match": tags}, "r1")
 
 
 def test_an_escaped_slash_is_a_slash():

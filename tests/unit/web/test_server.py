@@ -19,14 +19,17 @@ GET = b"GET /%s HTTP/1.1\r\nHost: localhost\r\n\r\n"
 PUT = b"PUT /k HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n%s\r\n"
 
 
-@pytest.fixture
-def ends():
-    ours, theirs = memory_stream_pair()
-    return HttpConnection(ours), theirs
+async def requested(sent):
+    """Returns a connection that has read the head of a request, its client, and the request."""
+    ours, client = memory_stream_pair()
+    connection = HttpConnection(ours)
+    await client.send_all(sent)
+    return connection, client, await connection.next_request()
 
 
-async def test_requests_that_were_sent_ahead_are_answered_in_order(ends):
-    connection, client = ends
+async def test_requests_that_were_sent_ahead_are_answered_in_order():
+    ours, client = memory_stream_pair()
+    connection = HttpConnection(ours)
     await client.send_all(GET % b"a" + GET % b"b%2Fc?x=")
     for path in ("/a", "/b/c"):
         request = await connection.next_request()
@@ -37,20 +40,16 @@ async def test_requests_that_were_sent_ahead_are_answered_in_order(ends):
     assert await connection.next_request() is None
 
 
-async def test_methods_in_lower_case_and_repeated_headers_are_accepted(ends):
-    connection, client = ends
+async def test_methods_in_lower_case_and_repeated_headers_are_accepted():
     more = b"Content-Type: text/plain\r\ncontent-type: a/b\r\nIf-Match: a\r\nIf-Match: b\r\n"
-    await client.send_all((PUT % (0, more)).replace(b"PUT", b"put"))
-    request = await connection.next_request()
+    _, _, request = await requested((PUT % (0, more)).replace(b"PUT", b"put"))
     assert request.method == "PUT"
     assert request.headers["content-type"] == "text/plain"
     assert request.headers["if-match"] == "a, b"
 
 
-async def test_an_answer_to_head_has_the_length_and_no_body(ends):
-    connection, client = ends
-    await client.send_all((GET % b"a").replace(b"GET", b"HEAD"))
-    await connection.next_request()
+async def test_an_answer_to_head_has_the_length_and_no_body():
+    connection, client, _ = await requested((GET % b"a").replace(b"GET", b"HEAD"))
     assert await connection.read_body(0) == b""
     await connection.send(text_answer("long"))
     answer = await client.receive_some()
@@ -58,19 +57,15 @@ async def test_an_answer_to_head_has_the_length_and_no_body(ends):
     assert answer.endswith(b"\r\n\r\n")
 
 
-async def test_a_body_is_requested_when_the_client_waits_for_that(ends):
-    connection, client = ends
-    await client.send_all(PUT % (2, b"Expect: 100-continue\r\n"))
-    await connection.next_request()
+async def test_a_body_is_requested_when_the_client_waits_for_that():
+    connection, client, _ = await requested(PUT % (2, b"Expect: 100-continue\r\n"))
     await client.send_all(b"ok")
     assert await connection.read_body(2) == b"ok"
     assert (await client.receive_some()).startswith(b"HTTP/1.1 100 ")
 
 
-async def test_a_connection_with_an_unread_body_is_closed_after_the_answer(ends):
-    connection, client = ends
-    await client.send_all(PUT % (3, b"") + b"abc")
-    await connection.next_request()
+async def test_a_connection_with_an_unread_body_is_closed_after_the_answer():
+    connection, client, _ = await requested(PUT % (3, b"") + b"abc")
     with pytest.raises(DataError, match="too large"):
         await connection.read_body(2)
     await connection.send(Answer(status=422))
@@ -86,8 +81,9 @@ async def test_a_connection_with_an_unread_body_is_closed_after_the_answer(ends)
     ("sent", "status"),
     [(b"nonsense\r\n\r\n", b"400"), (b"PRI * HTTP/2.0\r\n\r\n", b"505"), (b"a" * 40_000, b"431")],
 )
-async def test_an_invalid_request_is_answered_with_the_reason(ends, sent, status):
-    connection, client = ends
+async def test_an_invalid_request_is_answered_with_the_reason(sent, status):
+    ours, client = memory_stream_pair()
+    connection = HttpConnection(ours)
     await client.send_all(sent)
     with pytest.raises(h11.RemoteProtocolError) as caught:
         await connection.next_request()
@@ -104,8 +100,7 @@ async def test_a_bug_is_logged_and_answered_with_500(caplog):
     assert "a bug in the HTTP request GET '/readyz'" in caplog.text
 
 
-async def test_what_an_answer_is_read_from_is_closed_when_the_client_leaves(ends):
-    connection, client = ends
+async def test_the_source_of_an_answer_is_closed_when_the_client_leaves():
     closed = []
 
     async def pieces():
@@ -116,8 +111,7 @@ async def test_what_an_answer_is_read_from_is_closed_when_the_client_leaves(ends
         finally:
             closed.append("pieces")
 
-    await client.send_all(GET % b"a")
-    await connection.next_request()
+    connection, client, _ = await requested(GET % b"a")
     with pytest.raises(trio.BrokenResourceError):
         await connection.send(Answer(pieces(), close=lambda: closed.append("source")))
     assert closed == ["pieces", "source"]
