@@ -4,17 +4,16 @@ import random
 from contextlib import suppress
 
 import pytest
-from support.scenes import WALL, default, entries, save, state, write
+from support.scenes import WALL, default, entries, source, state, write
 from support.stores import RNG, FailingDisk, begun, opened, started
 
 from scuttled.errors import StorageError
 from scuttled.replica.checkpoint import Updates
-from scuttled.replica.update import Source
 from scuttled.storage import log_tables
 from scuttled.storage.log_tables import BLOCK_BYTES_MAX, divided, pack, unpack
 
-ONE = Source(b"a" * 12)
-TWO = Source(b"b" * 12)
+ONE, TWO = source(1), source(2)
+MORE = [pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40)]
 
 
 def count(storage):
@@ -37,22 +36,18 @@ def restarted(storage, directory):
     return again, begun(again)
 
 
-MORE = [pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40)]
-
-
 @pytest.mark.parametrize("seed", [*range(4), *MORE])
 def test_random_changes_on_a_failing_disk_are_read_as_the_log(seed, tmp_path, monkeypatch):
     monkeypatch.setattr(log_tables, "BLOCK_MIN", 4)
-    monkeypatch.setattr("scuttled.storage.log_tables.BLOCK_MIN", 4)
     monkeypatch.setattr(log_tables, "BLOCK_BYTES_MAX", 2000)
-    monkeypatch.setattr("scuttled.storage.log_tables.THINNED_MAX", 1)
+    monkeypatch.setattr(log_tables, "THINNED_MAX", 1)
     rng = random.Random(seed)
 
     def chance():
         return rng.choice(("before", "after")) if rng.random() < 0.3 else ""
 
     storage, node = restarted(opened(tmp_path), tmp_path)
-    save(node, storage)
+    storage.save(node)
     for _ in range(6):
         database = storage._database
         database.db = FailingDisk(database.db, chance)
@@ -77,7 +72,7 @@ def test_random_changes_on_a_failing_disk_are_read_as_the_log(seed, tmp_path, mo
                     node.durability.note_in_database(batch)
         database.db = database.db._db
         monkeypatch.setattr(database, "_look", look)
-        save(node, storage)
+        storage.save(node)
         before = default(node)
         storage, node = restarted(storage, tmp_path)
         assert entries(default(node).log) == entries(before.log)
@@ -86,21 +81,21 @@ def test_random_changes_on_a_failing_disk_are_read_as_the_log(seed, tmp_path, mo
 
 def test_a_block_is_rewritten_at_half_its_size_and_deleted_empty(tmp_path):
     storage, node = started(tmp_path)
-    save(node, storage)
+    storage.save(node)
     rows = count(storage)[0]
     burst(node, range(200))
-    save(node, storage)
+    storage.save(node)
     assert count(storage) == (rows, 1, 0)
     for n in range(99):  # each saved by itself has a row
         burst(node, [n], "new")
-        save(node, storage)
+        storage.save(node)
     assert count(storage) == (rows + 99, 1, 99)
     burst(node, [99], "new")
-    save(node, storage)
+    storage.save(node)
     assert count(storage) == (rows + 100, 1, 0)
     storage, node = restarted(storage, tmp_path)
     burst(node, range(100, 200), "new")
-    save(node, storage)
+    storage.save(node)
     assert count(storage)[1:] == (1, 0), "the block of the new ones"
     assert default(node).count == 200
 

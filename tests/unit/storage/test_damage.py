@@ -15,7 +15,7 @@ from zlib import crc32
 
 import pytest
 from support.mutate import flipped
-from support.scenes import WALL, a_node, default, save, source, state, write
+from support.scenes import WALL, a_node, default, source, state, write
 from support.stores import ME, RNG, Store, begun, opened, pieces, started
 
 from scuttled.errors import StorageError
@@ -83,7 +83,7 @@ def test_a_database_of_schema_1_is_upgraded_even_after_a_kill(tmp_path, monkeypa
         node = begun(storage)
         assert state(default(node)) == state(default(before))
         write(node, "more")
-        save(node, storage)
+        storage.save(node)
         storage.close()
         storage = Store(tmp_path / name)
         assert default(begun(storage)).count == 201
@@ -100,7 +100,7 @@ def database(tmp_path_factory):
     for names in (range(100), range(5)):
         for n in names:
             write(node, f"key{n}", f"value{n}" * 5)
-        save(node, storage)
+        storage.save(node)
     floor = [(source(1), 1)]
     storage.write(Batch([ModelBatch("m", "map", pieces(), [], 0, 0, floor=floor)], 1))
     storage.close()
@@ -185,7 +185,7 @@ def test_a_new_database_is_used_once_it_has_its_identity(tmp_path, monkeypatch):
                 storage.replace_database(found, WALL + 1000 * second, ME)
     write(node, "k")
     with pytest.raises(Damaged, match="there is no database"):
-        save(node, storage)
+        storage.save(node)
     storage.replace_database(found, WALL, ME)
     assert len([*tmp_path.glob("*damaged-*Z")]) == 1
 

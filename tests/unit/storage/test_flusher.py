@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 from support.scenes import WALL, default, write
-from support.stores import RNG, begun, opened
+from support.stores import RNG, begun, opened, started
 from support.volumes import fail_writes
 
 from scuttled.environment import Environment
@@ -36,49 +36,41 @@ class Jumping(Environment):
         return work(*args)
 
 
-def begin(directory):
+@asynccontextmanager
+async def running(directory):
+    """Start a node, and save it until the end of the block. Yields the node and its flusher."""
     storage = opened(directory)
     storage.begin("boot", RNG.getrandbits)
     node = begun(storage)
-    return node, storage, Flusher(node, storage, Jumping())
-
-
-@asynccontextmanager
-async def running(flusher):
+    flusher = Flusher(node, storage, Jumping())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(flusher.keep_writing_journal)
         nursery.start_soon(flusher.keep_writing_database)
-        yield
+        yield node, flusher
         nursery.cancel_scope.cancel()
 
 
-def raises(kind, words):
-    """A method of Storage that fails."""
-
-    def fail(self, *_):
-        raise kind("can't write", self.path, words)
-
-    return fail
+def raises(kind, reason):
+    """Return a method that fails."""
+    return Mock(side_effect=kind("can't write", "x", reason))
 
 
-async def test_a_write_is_saved_at_once_and_filed_within_a_second(tmp_path):
-    node, storage, flusher = begin(tmp_path)
-    log = default(node).log
-    async with running(flusher):
+async def test_a_write_is_in_the_journal_at_once_and_in_the_database_within_a_second(tmp_path):
+    async with running(tmp_path) as (node, flusher):
+        log = default(node).log
         await trio.sleep(1.1)
         for n in range(1, 4):
             write(node, "k")
             await trio.sleep(0.01)
             assert (log.storage.on_disk.end, log.storage.in_database.end) == (n, 0)
-        assert storage.journal.bytes > 0
+        assert flusher.storage.journal.bytes > 0
         await trio.sleep(1)
-        assert (log.storage.in_database.end, storage.journal.bytes) == (3, 0)
+        assert (log.storage.in_database.end, flusher.storage.journal.bytes) == (3, 0)
 
 
 async def test_a_journal_that_stands_still_delays_writers_only(tmp_path):
-    node, _, flusher = begin(tmp_path)
-    log = default(node).log
-    async with running(flusher):
+    async with running(tmp_path) as (node, flusher):
+        log = default(node).log
         await trio.sleep(0.1)
         flusher.environment.journal_s = 0.5
         write(node, "k")
@@ -90,9 +82,8 @@ async def test_a_journal_that_stands_still_delays_writers_only(tmp_path):
         assert log.storage.on_disk.end == 2
 
 
-async def test_a_locked_database_delays_nobody(tmp_path, monkeypatch):
-    node, storage, flusher = begin(tmp_path)
-    async with running(flusher):
+async def test_a_locked_database_delays_no_writer(tmp_path, monkeypatch):
+    async with running(tmp_path) as (node, flusher):
         await trio.sleep(0.1)
         with monkeypatch.context() as patch:
             patch.setattr(Storage, "write", raises(Locked, "database is locked"))
@@ -105,29 +96,24 @@ async def test_a_locked_database_delays_nobody(tmp_path, monkeypatch):
             assert "database is locked" in node.durability.failing, "the journal is too long"
         await trio.sleep(3)
         assert (node.durability.delay, node.durability.failing) == ("", "")
-        assert storage.journal.bytes == 0
+        assert flusher.storage.journal.bytes == 0
 
 
-async def test_writes_are_rejected_if_neither_journal_nor_database_takes_them(
-    tmp_path, monkeypatch
-):
-    node, _, flusher = begin(tmp_path)
+async def test_writes_are_rejected_if_journal_and_database_fail(tmp_path, monkeypatch):
     monkeypatch.setattr(Storage, "write", raises(Locked, "database is locked"))
     monkeypatch.setattr(Journal, "append", Mock(side_effect=Full(tmp_path)))
-    async with running(flusher):
+    async with running(tmp_path) as (node, _):
         write(node, "k")
         await trio.sleep(2)
     assert "database is locked" in node.durability.failing
 
 
 async def test_what_the_journal_does_not_take_goes_to_the_database(tmp_path, monkeypatch):
-    node, _, flusher = begin(tmp_path)
-    log = default(node).log
-    async with running(flusher):
+    async with running(tmp_path) as (node, _):
+        log = default(node).log
         await trio.sleep(0.1)
         with monkeypatch.context() as patch:
             patch.setattr(Journal, "append", raises(DiskError, "file too large"))
-            patch.setattr(Journal, "path", "journal", raising=False)
             write(node, "k")
             await trio.sleep(0.1)
             assert (log.storage.on_disk.end, log.storage.in_database.end) == (1, 1)
@@ -139,8 +125,7 @@ async def test_what_the_journal_does_not_take_goes_to_the_database(tmp_path, mon
 
 async def test_a_database_that_has_to_wait_is_looked_at_once_a_second(tmp_path, monkeypatch):
     """During a large import nothing is saved in it, however much it is needed."""
-    node, _, flusher = begin(tmp_path)
-    async with running(flusher):
+    async with running(tmp_path) as (node, _):
         await trio.sleep(1.1)
         looks = Mock(side_effect=[None] * 10)
         monkeypatch.setattr(Storage, "look_at_files", looks)
@@ -152,9 +137,8 @@ async def test_a_database_that_has_to_wait_is_looked_at_once_a_second(tmp_path, 
 
 
 async def test_a_damaged_database_is_replaced_once_in_ten_seconds(tmp_path, monkeypatch):
-    node, _, flusher = begin(tmp_path)
     monkeypatch.setattr(Storage, "write", raises(Damaged, "it is damaged"))
-    async with running(flusher):
+    async with running(tmp_path) as (node, _):
         write(node, "k")
         for expected in (1, 2):
             await trio.sleep(0.95 * ANEW_S)
@@ -163,9 +147,8 @@ async def test_a_damaged_database_is_replaced_once_in_ten_seconds(tmp_path, monk
 
 
 async def test_a_full_disk_accepts_only_deletions(tmp_path, monkeypatch):
-    node, _, flusher = begin(tmp_path)
     monkeypatch.setattr(Storage, "write", Mock(side_effect=Full(tmp_path, "can't write")))
-    async with running(flusher):
+    async with running(tmp_path) as (node, _):
         write(node, "k")
         await trio.sleep(1.5)
         node.durability.check_writable(frees=True)
@@ -174,8 +157,7 @@ async def test_a_full_disk_accepts_only_deletions(tmp_path, monkeypatch):
 
 
 async def test_a_node_that_starts_on_a_full_disk_relays_unsaved_updates(tmp_path):
-    node, storage, _ = begin(tmp_path)
-    assert not node.durability.relays_unsaved
+    storage, node = started(tmp_path)
     storage.mark()
     Flusher(node, storage, Jumping())
     assert node.durability.relays_unsaved
@@ -183,9 +165,8 @@ async def test_a_node_that_starts_on_a_full_disk_relays_unsaved_updates(tmp_path
 
 async def test_nothing_unsaved_is_shown_without_a_mark_on_disk(tmp_path, monkeypatch, caplog):
     caplog.set_level("INFO")
-    node, storage, flusher = begin(tmp_path)
-    log = default(node).log
-    async with running(flusher):
+    async with running(tmp_path) as (node, flusher):
+        log = default(node).log
         with monkeypatch.context() as write_fails:
             fail_writes(write_fails)
             with monkeypatch.context() as mark_fails:
@@ -196,42 +177,38 @@ async def test_nothing_unsaved_is_shown_without_a_mark_on_disk(tmp_path, monkeyp
                 assert (node.durability.relays_unsaved, log.visible, log.end) == (False, 0, 1)
             await trio.sleep(1.5)
             assert (node.durability.relays_unsaved, log.visible, log.durable) == (True, 1, 0)
-            assert storage.marked
+            assert flusher.storage.marked
         await trio.sleep(1.5)
-        assert (node.durability.failing, node.durability.relays_unsaved, log.durable) == (
-            "",
-            False,
-            1,
-        )
-        assert not storage.marked
-    for words in ("writes are rejected", "the disk accepts writes again"):
-        assert caplog.text.count(words) == 1
+        assert node.durability.failing == ""
+        assert (node.durability.relays_unsaved, log.durable) == (False, 1)
+        assert not flusher.storage.marked
+    for message in ("writes are rejected", "the disk accepts writes again"):
+        assert caplog.text.count(message) == 1
 
 
 @pytest.mark.parametrize("works", [True, False])
-async def test_the_mark_goes_at_the_end_if_all_could_be_saved(tmp_path, monkeypatch, works):
-    node, storage, flusher = begin(tmp_path)
-    before = node.author.life
-    with monkeypatch.context() as patch:
-        fail_writes(patch)
-        async with running(flusher):
-            write(node, "k")
-            await trio.sleep(1)
-            assert node.durability.relays_unsaved
-        if not works:
-            with pytest.raises(StorageError, match="1 updates are not on disk"):
-                flusher.save_rest()
+async def test_the_mark_is_removed_at_the_end_if_all_could_be_saved(tmp_path, monkeypatch, works):
+    fail_writes(monkeypatch)
+    async with running(tmp_path) as (node, flusher):
+        assert not node.durability.relays_unsaved
+        before = node.author.life
+        write(node, "k")
+        await trio.sleep(1)
+        assert node.durability.relays_unsaved
     if works:
+        monkeypatch.undo()
         flusher.save_rest()
-    storage.close()
+    else:
+        with pytest.raises(StorageError, match="1 updates are not on disk"):
+            flusher.save_rest()
+    flusher.storage.close()
     storage = opened(tmp_path)
     assert (storage.begin("boot", RNG.getrandbits).identity.life == before) is works
     assert default(begun(storage)).count == works
 
 
 async def test_small_files_are_replaced_in_order_and_changes_meanwhile_together(tmp_path):
-    flusher = begin(tmp_path)[2]
-    files = SmallFiles(flusher.storage.directory, flusher.environment)
+    files = SmallFiles(opened(tmp_path).directory, Jumping())
     names = ["a"]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(files.keep_saving)
@@ -251,7 +228,6 @@ async def test_small_files_are_replaced_in_order_and_changes_meanwhile_together(
 
 
 async def test_the_mark_stays_until_what_came_during_the_write_is_saved(tmp_path, monkeypatch):
-    node, _, flusher = begin(tmp_path)
     save, late, unsaved = Storage.write, iter(["late"]), []
 
     def save_slowly(self, *batch):
@@ -259,14 +235,12 @@ async def test_the_mark_stays_until_what_came_during_the_write_is_saved(tmp_path
         for key in late:
             write(node, key)
 
-    async with running(flusher):
+    async with running(tmp_path) as (node, flusher):
         with monkeypatch.context() as patch:
             fail_writes(patch)
             write(node, "k")
             await trio.sleep(1)
         monkeypatch.setattr(Storage, "write", save_slowly)
-        monkeypatch.setattr(
-            Storage, "unmark", lambda _: unsaved.append(node.durability.rows_unsaved)
-        )
+        flusher.storage.unmark = lambda: unsaved.append(node.durability.rows_unsaved)
         await trio.sleep(3)
     assert unsaved == [0]

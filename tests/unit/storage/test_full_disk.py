@@ -24,7 +24,7 @@ def small(tmp_path):
 
 
 def save(node, storage):
-    """As the flusher does; False if the disk does not take it."""
+    """Save like the flusher. Returns False if the disk is full."""
     node.accepted(default(node))
     try:
         storage.save(node)
@@ -34,7 +34,7 @@ def save(node, storage):
 
 
 def add_until_full(node, storage, size, together):
-    """How many keys with values of `size` bytes were saved, so many in each transaction."""
+    """Save values of `size` bytes, `together` in each transaction. Returns their number."""
     count = 0
     while storage.look_for_room() > size * together:
         for _ in range(together):
@@ -92,7 +92,7 @@ def test_a_volume_that_other_files_fill_takes_deletions_and_starts(small):
     assert save(node, storage)
 
 
-def test_who_begins_on_a_full_volume_is_noted_once_there_is_room(small):
+def test_a_new_identity_on_a_full_volume_is_saved_once_there_is_room(small):
     """Until then a mark says that this run may forget."""
     storage, node = started(small)
     assert save(node, storage)
@@ -128,7 +128,6 @@ def test_no_file_is_mapped_on_btrfs(tmp_path, monkeypatch):
     storage.close()
     storage, node = started(tmp_path)
     assert default(node).count == 2
-    storage.close()
 
 
 def test_a_folder_that_takes_no_more_files_has_no_reserve(tmp_path, monkeypatch):

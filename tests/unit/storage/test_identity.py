@@ -1,4 +1,4 @@
-"""As whom a node goes on from a state directory that was moved, copied, restored or lost (I5)."""
+"""The identity of a node whose state directory was moved, copied, restored or lost (I5)."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ def run(directory, boot="boot", *, stop=Store.close, **more):
 
 
 def is_new_life(after, before):
-    """True if the same node goes on under a life that nobody else can have."""
+    """True if the same node continues with a new, random life."""
     assert after.identity.node_id == before.identity.node_id
     return after.identity.life >= RANDOM_LIFE and after.identity.life != before.identity.life
 
@@ -105,7 +105,7 @@ def test_no_new_life_begins_after_a_move_a_restart_or_a_failed_start(tmp_path):
     assert run(tmp_path) == Begun(before.identity, [])
 
 
-def test_each_copy_goes_on_in_a_life_of_its_own(tmp_path):
+def test_each_copy_begins_its_own_life(tmp_path):
     before = run(tmp_path / "state")
     lives = {before.identity.life}
     for name in ("one", "two"):
@@ -133,7 +133,7 @@ def test_a_restored_backup_is_noticed(tmp_path, restored):
     assert is_new_life(run(tmp_path / "state"), before)
 
 
-def test_a_cloned_machine_goes_on_in_a_life_of_its_own(tmp_path):
+def test_a_cloned_machine_begins_a_new_life(tmp_path):
     """Made from an image on which scuttled ran: every file is in its place."""
     card = "52:54:00:00:00:01"
     image = run(tmp_path, "1", marks=("image", card))
@@ -156,9 +156,8 @@ def test_another_disk_in_the_same_boot_is_a_clone(tmp_path, monkeypatch):
     after = run(tmp_path)
     assert is_new_life(after, before)
     monkeypatch.setattr(Directory, "device", 8)
-    assert run(tmp_path, "another boot").identity.life == after.identity.life, (
-        "a boot numbers disks anew"
-    )
+    rebooted = run(tmp_path, "another boot")
+    assert rebooted.identity.life == after.identity.life, "a boot may renumber the disks"
 
 
 # --- the mark of a run that may forget -----------------------------------------------------------

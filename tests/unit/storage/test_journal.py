@@ -2,11 +2,11 @@ import random
 from pathlib import Path
 
 import pytest
+from support.scenes import source
 
 from scuttled.errors import StorageError
 from scuttled.replica.checkpoint import Batch, ModelBatch, Updates
 from scuttled.replica.storage_cursor import Marks
-from scuttled.replica.update import Source
 from scuttled.storage.journal import (
     NUMBERS,
     Frame,
@@ -16,13 +16,7 @@ from scuttled.storage.journal import (
     read_journal,
 )
 
-A = Source(b"node-a.." + bytes(4))
-B = Source(b"node-b.." + bytes(4))
-
-
-def part(name, *pieces, times=(), marks=None):
-    end = max((piece.positions[-1] + 1 for piece in pieces if piece.positions), default=0)
-    return ModelBatch(name, "map", pieces, list(times), end, 1, marks=marks)
+A, B = source(1), source(2)
 
 
 def batch(at, rng, *, pieces=1):
@@ -31,18 +25,12 @@ def batch(at, rng, *, pieces=1):
     for _ in range(pieces):
         size = rng.randrange(1, 5)
         positions = sorted(rng.sample(range(at, at + 9), size))
-        some.append(
-            Updates(positions, rng.choices([A, B], k=size), [rng.randbytes(20) for _ in positions])
-        )
+        sources = rng.choices([A, B], k=size)
+        some.append(Updates(positions, sources, [rng.randbytes(20) for _ in positions]))
         at += 10
-    return Batch(
-        [
-            part("m", *some, times=[(A, at)], marks=Marks(at)),
-            part("n", Updates((), (), ()), times=[(B, at)]),
-        ],
-        1,
-        at,
-    )
+    full = ModelBatch("m", "map", some, [(A, at)], positions[-1] + 1, 1, marks=Marks(at))
+    empty = ModelBatch("n", "map", [Updates((), (), ())], [(B, at)], 0, 1)
+    return Batch([full, empty], 1, at)
 
 
 def summary(frames):
@@ -64,6 +52,14 @@ def expected(batches):
     )
 
 
+def append(folder, frame, file, *batches):
+    """Write batches like a daemon that starts with these numbers of frame and file."""
+    journal = Journal(folder, frame, sync=False)
+    for each in batches:
+        journal.append(each, file)
+    journal.close()
+
+
 @pytest.fixture
 def written(tmp_path):
     """Three files, the batches in them, and after which byte of which file each is complete."""
@@ -71,13 +67,10 @@ def written(tmp_path):
     journal = Journal(tmp_path, 5, sync=True)
     batches, ends = [], []
     for file in (3, 4, 5):
-        size = 0
         for _ in range(3):
             batches.append(batch(len(batches) * 100, rng, pieces=rng.randrange(1, 4)))
-            before = journal.bytes
             journal.append(batches[-1], file)
-            size += journal.bytes - before
-            ends.append((file, size))
+            ends.append((file, journal_path(tmp_path, file).stat().st_size))
     journal.close()
     return batches, ends
 
@@ -93,11 +86,8 @@ def test_what_was_appended_is_read_from_the_given_file_on(tmp_path, written):
 
 
 def test_the_numbers_of_frames_begin_again_after_the_last(tmp_path):
-    journal = Journal(tmp_path, NUMBERS - 1, sync=False)
     batches = [batch(at, random.Random(at)) for at in (0, 100, 200)]
-    for each in batches:
-        journal.append(each, 0)
-    journal.close()
+    append(tmp_path, NUMBERS - 1, 0, *batches)
     found = read_journal(tmp_path, 0)
     assert (summary(found.frames), found.damage) == (expected(batches), "")
     assert found.next_frame == 2
@@ -122,26 +112,23 @@ def test_what_is_appended_while_old_files_are_deleted_is_counted(tmp_path, monke
     assert journal.bytes == journal_path(tmp_path, 1).stat().st_size
 
 
-def test_an_incomplete_batch_is_ignored_and_the_next_file_goes_on(tmp_path, written):
+def test_an_incomplete_batch_is_ignored_and_the_next_file_is_read(tmp_path, written):
     batches, ends = written
     last = journal_path(tmp_path, 5)
     whole = last.read_bytes()
-    journal_path(tmp_path, 6).unlink(missing_ok=True)
     for size in range(len(whole)):
         last.write_bytes(whole[:size])
         count = sum(file < 5 or end <= size for file, end in ends)
         found = read_journal(tmp_path, 3)
         assert (summary(found.frames), found.damage) == (expected(batches[:count]), ""), size
         if size % 50 == 0:  # what a later run writes is found behind it
-            journal = Journal(tmp_path, found.next_frame, sync=False)
-            journal.append(batches[0], found.next_file)
-            journal.close()
+            append(tmp_path, found.next_frame, found.next_file, batches[0])
             found = read_journal(tmp_path, 3)
             assert summary(found.frames) == expected([*batches[:count], batches[0]])
             journal_path(tmp_path, 6).unlink()
 
 
-def test_behind_damage_nothing_is_used_and_a_new_file_goes_on(tmp_path, written):
+def test_frames_after_damage_are_ignored_and_a_new_file_is_read(tmp_path, written):
     batches, ends = written
     rng = random.Random(2)
     contents = {path: path.read_bytes() for path in tmp_path.iterdir()}
@@ -162,9 +149,7 @@ def test_behind_damage_nothing_is_used_and_a_new_file_goes_on(tmp_path, written)
         assert path.name in found.damage
         assert read_journal(tmp_path, 3) == found  # a start that is killed changes nothing
         cut_off_damage(tmp_path, found)
-        journal = Journal(tmp_path, found.next_frame, sync=False)
-        journal.append(batches[0], found.next_file)
-        journal.close()
+        append(tmp_path, found.next_frame, found.next_file, batches[0])
         assert read_journal(tmp_path, 3).damage == ""
 
 
@@ -178,7 +163,6 @@ def test_a_missing_file_is_damage(tmp_path, written):
     assert read_journal(tmp_path, 3) == found._replace(damage="")
 
 
-def test_a_folder_that_takes_nothing_is_a_storage_error(tmp_path):
-    journal = Journal(tmp_path / "gone", 0, sync=False)
+def test_a_missing_folder_is_a_storage_error(tmp_path):
     with pytest.raises(StorageError, match="can't write"):
-        journal.append(batch(0, random.Random(1)), 1)
+        append(tmp_path / "gone", 0, 1, batch(0, random.Random(1)))

@@ -10,7 +10,7 @@ import random
 import shutil
 
 import pytest
-from support.scenes import default, save, state, write
+from support.scenes import default, state, write
 from support.stores import RNG, Store, begun, opened
 
 from scuttled.replica.checkpoint import Batch
@@ -30,7 +30,7 @@ def cuts(directory, level, rng, count=6):
     storage.begin("before", RNG.getrandbits)
     node = begun(storage)
     for number in range(count):
-        save(node, storage)
+        storage.save(node)
         file = number + 1
         storage.write(node.durability.for_database() or EMPTY, file)
         states = [state(default(node))]
@@ -105,7 +105,7 @@ def test_a_start_is_synced_before_anything_is_written(tmp_path, level):
     assert now == ("off" if level == "off" else "full"), "later writes are at their own level"
     synced = (tmp_path / "state" / WAL).stat().st_size
     write(node := begun(storage), "k", "1")
-    save(node, storage)
+    storage.save(node)
     lost = shutil.copytree(tmp_path / "state", tmp_path / "lost", ignore=NO_SHM)
     os.truncate(lost / WAL, synced)
     assert Store(lost, level).may_have_forgotten("third")

@@ -4,22 +4,12 @@ import errno
 import os
 import shutil
 import sqlite3
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from support.nodes import MemoryDisk
-from support.scenes import (
-    NOW,
-    TICKS,
-    WALL,
-    a_node,
-    default,
-    entries,
-    put,
-    save,
-    source,
-    state,
-    write,
-)
+from support.scenes import NOW, TICKS, WALL, a_node, default, entries, put, source, state, write
 from support.stores import ME, Store, begun, opened, pieces, started
 
 from scuttled.errors import CantCreate, StorageError
@@ -30,20 +20,7 @@ from scuttled.storage import log_tables
 from scuttled.storage.directory import FILE, Identity
 from scuttled.storage.schema import SCHEMA
 
-
-def rows(storage):
-    return [record for (record,) in storage._database.db.execute("SELECT record FROM entries")]
-
-
 # --- whole nodes ---------------------------------------------------------------------------------
-
-
-def test_a_new_directory_has_no_identity_until_a_node_adopts_it(tmp_path):
-    storage = Store(tmp_path / "new" / "deeper")
-    assert (storage.identity(), list(storage.load())) == (None, [])
-    storage.adopt(ME)
-    storage.close()
-    assert Store(tmp_path / "new" / "deeper").identity() == ME
 
 
 def test_saved_models_are_the_same_after_a_restart(tmp_path):
@@ -61,7 +38,7 @@ def test_saved_models_are_the_same_after_a_restart(tmp_path):
         if collect:
             default(node).collect(lambda source, time: True, WALL + 1, alone=True)
         node.accepted(default(node))
-        save(node, storage)
+        storage.save(node)
         storage.close()
         storage, again = started(tmp_path)
         assert list(again.models) == list(node.models)
@@ -76,7 +53,7 @@ def test_saved_models_are_the_same_after_a_restart(tmp_path):
     assert (default(node).log.live, default(node).log.forgotten) == (100, deletion)
     node.expire(WALL + 20)
     node.accepted(default(node))
-    save(node, storage)
+    storage.save(node)
     storage.close()
     again = default(started(tmp_path)[1])
     assert again.has_expired(b"ttl")
@@ -86,7 +63,7 @@ def test_saved_models_are_the_same_after_a_restart(tmp_path):
 
 def test_the_hlc_is_on_disk_ahead_of_its_use_and_exact_after_a_clean_stop(tmp_path):
     storage, node = started(tmp_path)
-    save(node, storage)
+    storage.save(node)
     node.author.hlc.observe(node.author.hlc.last + 2 * HLC_AHEAD_TICKS)
     update = write(node, "k")
     for expected in (update.timestamp + HLC_AHEAD_TICKS, 0):  # about once a second
@@ -136,7 +113,7 @@ def test_a_batch_is_written_whole_or_not_at_all(tmp_path):
     for other in (bad, late, late):
         with pytest.raises((TypeError, OverflowError, StorageError)):
             storage.write(Batch([good, other], 1))
-        assert rows(storage) == []
+        assert storage._database.db.execute("SELECT * FROM entries").fetchall() == []
     assert storage.identity() == ME
     storage.write(Batch([good], 2))
     (saved,) = storage.load()
@@ -169,7 +146,7 @@ def test_loading_reports_its_progress(tmp_path, monkeypatch, block_min, expected
     storage, node = started(tmp_path)
     for n in range(3000):
         write(node, f"k{n}")
-    save(node, storage)
+    storage.save(node)
     reports = []
     list(storage.load(lambda rows, about: reports.append((rows, about))))
     assert [rows for rows, _ in reports][: len(expected)] == expected
@@ -179,25 +156,24 @@ def test_loading_reports_its_progress(tmp_path, monkeypatch, block_min, expected
 # --- the directory -------------------------------------------------------------------------------
 
 
-def test_a_directory_in_use_is_refused_even_if_its_lock_is_removed(tmp_path):
-    storage = opened(tmp_path / "state")
+def test_a_directory_is_created_and_locked_even_if_its_lock_is_removed(tmp_path):
+    directory = tmp_path / "new" / "deeper"
+    storage = Store(directory)
+    assert (storage.identity(), list(storage.load())) == (None, [])
     for _ in range(2):
         with pytest.raises(CantCreate, match=rf"other scuttled \(pid {os.getpid()}\)") as caught:
-            Store(tmp_path / "state")
+            Store(directory)
         assert caught.value.hint
-        (tmp_path / "state" / "lock").unlink(missing_ok=True)
+        (directory / "lock").unlink(missing_ok=True)
     storage.close()
-    opened(tmp_path / "state")
+    opened(directory)
     (tmp_path / "file").write_text("in the way")
     with pytest.raises(CantCreate, match="can't use the state directory"):
         Store(tmp_path / "file")
 
 
 def test_a_read_only_directory_is_reported_with_the_setting_of_the_unit(tmp_path, monkeypatch):
-    def refuse(*args, **options):
-        raise OSError(errno.EROFS, "Read-only file system")
-
-    monkeypatch.setattr(os, "open", refuse)
+    monkeypatch.setattr(os, "open", Mock(side_effect=OSError(errno.EROFS, "Read-only file system")))
     with pytest.raises(CantCreate, match="Read-only file system") as caught:
         Store(tmp_path)
     assert f"ReadWritePaths={tmp_path};" in caught.value.hint
@@ -205,16 +181,12 @@ def test_a_read_only_directory_is_reported_with_the_setting_of_the_unit(tmp_path
 
 def test_a_newer_schema_is_refused_and_left_as_it_is(tmp_path):
     opened(tmp_path).close()
-
-    def set_version(version):
-        with sqlite3.connect(tmp_path / FILE) as db:
-            db.execute(f"PRAGMA user_version = {version}")
-        db.close()
-
-    set_version(SCHEMA + 1)
+    with closing(sqlite3.connect(tmp_path / FILE)) as db:
+        db.execute(f"PRAGMA user_version = {SCHEMA + 1}")
     with pytest.raises(StorageError, match=rf"has schema version {SCHEMA + 1} .*: up to {SCHEMA}"):
         Store(tmp_path)
-    set_version(SCHEMA)
+    with closing(sqlite3.connect(tmp_path / FILE)) as db:
+        db.execute(f"PRAGMA user_version = {SCHEMA}")
     assert Store(tmp_path).identity() == ME
 
 
@@ -226,7 +198,7 @@ def test_a_long_write_ahead_log_is_moved_into_the_database(tmp_path, monkeypatch
     storage, node = started(tmp_path)
     for n in range(40):
         write(node, f"k{n}", "x" * 10_000)
-    save(node, storage)
+    storage.save(node)
     assert (tmp_path / FILE).stat().st_size > 400_000
     assert storage.bytes < 900_000
     storage.close()
@@ -237,7 +209,7 @@ def test_the_journal_of_a_lost_database_is_not_used(tmp_path):
     """Its clocks cover updates that were in the database."""
     storage, node = started(tmp_path)
     write(node, "k")
-    save(node, storage)
+    storage.save(node)
     write(node, "j")
     storage.journal.append(node.durability.for_journal(), 0)
     storage.kill()
@@ -248,7 +220,7 @@ def test_the_journal_of_a_lost_database_is_not_used(tmp_path):
 
 def test_a_new_life_is_in_the_identity_file_before_it_is_in_the_database(tmp_path):
     storage, node = started(tmp_path)
-    save(node, storage)
+    storage.save(node)
     node.peer_clock(default(node), {node.author.source: TICKS + 1}, NOW)
     (tmp_path / "identity.new").mkdir()
     batch = node.durability.for_database()
