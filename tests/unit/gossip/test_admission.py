@@ -2,7 +2,8 @@
 
 import itertools
 import random
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio.testing
@@ -10,17 +11,7 @@ from support.sockets import on_sockets, socket_pair
 
 from scuttled.environment import Environment
 from scuttled.gossip import admission
-from scuttled.gossip.admission import (
-    PLACES_MAX,
-    PLACES_PER_ADDRESS,
-    PLACES_PER_SITE,
-    TAKEN_AT_ONCE,
-    TAKEN_PER_S,
-    TLS_BYTE,
-    ConnectionGate,
-    Pace,
-    ThrottledListener,
-)
+from scuttled.gossip.admission import PLACES_MAX, PLACES_PER_ADDRESS, ConnectionGate, Pace
 from scuttled.gossip.dialer import RETRY_FIRST_S, RETRY_MAX_S
 from scuttled.protocol.codec import Frames
 from scuttled.protocol.handshake import Channel
@@ -28,119 +19,92 @@ from scuttled.protocol.messages import Code, ErrorMessage
 from scuttled.transport.tls import Credentials
 
 
-class Door:
-    """A gate, and connections that seem to come from given addresses."""
-
-    def __init__(self, patch, *, insecure=False):
-        credentials = Credentials(b"1" * 32)
-        self.gate = ConnectionGate(
-            Environment(), credentials, listen="0.0.0.0:7960", insecure=insecure
-        )
-        self._stack = ExitStack()
-        self._from = ""
-        patch.setattr(admission, "remote_name", lambda _: self._from)
-
-    def come(self, address):
-        self._from = address
-        return self._stack.enter_context(self.gate.place(trio.testing.MemorySendStream()))
-
-    def close(self):
-        self._stack.close()
+def a_gate(*, insecure=False):
+    credentials = Credentials(b"1" * 32)
+    return ConnectionGate(Environment(), credentials, listen="0.0.0.0:7960", insecure=insecure)
 
 
-@pytest.fixture
-def at(monkeypatch):
-    return Door(monkeypatch)
+@contextmanager
+def arrivals(gate):
+    """Yield a function that takes a place for a connection from an address, or returns None."""
+    with patch.object(admission, "remote_name", str), ExitStack() as stack:
+        yield lambda address: stack.enter_context(gate.place(address))
 
 
-async def test_one_address_takes_no_places_from_others(at):
-    for mine, also_mine, other in (
+@pytest.mark.parametrize(
+    ("mine", "also_mine", "other"),
+    [
         ("192.0.2.1:{}", "192.0.2.1:999", "192.0.2.2:1"),
         ("192.0.2.3:{}", "[::ffff:192.0.2.3]:1", "[::ffff:192.0.2.4]:1"),
         ("[2001:db8::{}]:1", "[2001:db8::ffff]:1", "[2001:db8:0:1::1]:1"),  # a network is one
-    ):
-        places = [at.come(mine.format(number + 1)) for number in range(PLACES_PER_ADDRESS)]
+    ],
+)
+async def test_one_address_takes_no_places_from_others(mine, also_mine, other):
+    with arrivals(gate := a_gate()) as come:
+        places = [come(mine.format(number + 1)) for number in range(PLACES_PER_ADDRESS)]
         assert None not in places
-        assert at.come(also_mine) is None
-        assert at.come(other) is not None
-        at.gate._places.pop(places[0])
-        assert at.come(also_mine) is not None
-    at.close()
+        assert come(also_mine) is None
+        assert come(other) is not None
+        gate._places.pop(places[0])
+        assert come(also_mine) is not None
 
 
-async def test_when_all_places_are_taken_the_busiest_address_loses_its_oldest(at):
-    quiet = at.come("198.51.100.1:1")
-    flood = [at.come(f"192.0.2.{n % 10}:{n + 1}") for n in range(PLACES_MAX - 1)]
-    assert len(at.gate._places) == PLACES_MAX
-    assert at.come("203.0.113.1:1") is not None
-    assert len(at.gate._places) == PLACES_MAX
-    assert [place for place in flood if place is not None and place.scope.cancel_called] == [
-        flood[0]
-    ]
-    assert not quiet.scope.cancel_called
-    at.close()
+async def test_when_all_places_are_taken_the_busiest_address_loses_its_oldest():
+    with arrivals(gate := a_gate()) as come:
+        quiet = come("198.51.100.1:1")
+        flood = [come(f"192.0.2.{n % 10}:{n + 1}") for n in range(PLACES_MAX - 1)]
+        assert len(gate._places) == PLACES_MAX
+        assert come("203.0.113.1:1") is not None
+        assert len(gate._places) == PLACES_MAX
+        assert [place for place in flood if place and place.scope.cancel_called] == [flood[0]]
+        assert not quiet.scope.cancel_called
 
 
-async def test_an_address_with_an_accepted_node_gets_more_places(at):
-    at.gate.let_in(at.come("192.0.2.1:1"))
-    for address, most in (("192.0.2.1", PLACES_PER_SITE), ("192.0.2.2", PLACES_PER_ADDRESS)):
-        places = [at.come(f"{address}:{port}") for port in range(most + 1)]
-        assert places.count(None) == 1
-    at.close()
+async def test_an_address_with_an_accepted_node_gets_more_places():
+    limits = {"192.0.2.1": admission.PLACES_PER_SITE, "192.0.2.2": PLACES_PER_ADDRESS}
+    with arrivals(gate := a_gate()) as come:
+        gate.let_in(come("192.0.2.1:1"))
+        for address, most in limits.items():
+            places = [come(f"{address}:{port}") for port in range(most + 1)]
+            assert places.count(None) == 1
 
 
-async def test_two_hundred_nodes_behind_one_address_connect_within_seconds(at, monkeypatch):
+async def test_two_hundred_nodes_behind_one_address_connect_within_seconds(monkeypatch):
     """For example after a power cut. Time is virtual, and each handshake takes 2 ms."""
-
-    async def first_byte(self, stream):
-        return TLS_BYTE
 
     async def secure(self, stream, *, dialled, by_key=False):
         await trio.sleep(0.002)
         return stream, Channel(encrypted=True)
 
-    monkeypatch.setattr(Environment, "first_byte", first_byte)
+    monkeypatch.setattr(Environment, "first_byte", AsyncMock(return_value=admission.TLS_BYTE))
     monkeypatch.setattr(Credentials, "secure", secure)
-    at._from = "192.0.2.1:1"
-    rng = random.Random(1)
+    monkeypatch.setattr(admission, "remote_name", lambda stream: "192.0.2.1:1")
+    gate, rng = a_gate(), random.Random(1)
 
     async def machine():
         """Dial with the pauses of `dialer`."""
         stream, _ = trio.testing.memory_stream_pair()
         for failures in itertools.count(1):
-            with at.gate.place(stream) as place:
-                if place is not None and await at.gate.enter(stream, place) is not None:
-                    at.gate.let_in(place)
+            with gate.place(stream) as place:
+                if place is not None and await gate.enter(stream, place) is not None:
+                    gate.let_in(place)
                     return
             await trio.sleep(rng.uniform(0, min(RETRY_MAX_S, RETRY_FIRST_S * 2**failures)))
 
-    began = trio.current_time()
     async with trio.open_nursery() as nursery:
         for _ in range(200):
             nursery.start_soon(machine)
-    assert trio.current_time() - began < 20
-
-
-class Trickle(trio.abc.Listener[trio.abc.Stream]):
-    """A listener with an endless supply of connections."""
-
-    async def accept(self):
-        await trio.lowlevel.checkpoint()
-        return trio.testing.memory_stream_pair()[0]
-
-    async def aclose(self):
-        await trio.lowlevel.checkpoint()
+    assert trio.current_time() < 20
 
 
 async def test_connections_are_accepted_at_a_limited_rate():
-    listener = ThrottledListener(Trickle())
-    began = trio.current_time()
-    for _ in range(TAKEN_AT_ONCE):
+    listener = admission.ThrottledListener(AsyncMock())  # an endless supply of connections
+    for _ in range(admission.TAKEN_AT_ONCE):
         await listener.accept()
-    assert trio.current_time() - began < 0.001
-    for _ in range(int(TAKEN_PER_S)):
+    assert trio.current_time() < 0.001
+    for _ in range(int(admission.TAKEN_PER_S)):
         await listener.accept()
-    assert trio.current_time() - began == pytest.approx(1.0, abs=0.01)
+    assert trio.current_time() == pytest.approx(1.0, abs=0.01)
     pace = Pace(5.0, 20)
     assert max(pace.next(0.0) for _ in range(20)) < 1e-9
     assert [round(pace.next(0.0), 3) for _ in range(3)] == [0.2, 0.4, 0.6]
@@ -149,13 +113,13 @@ async def test_connections_are_accepted_at_a_limited_rate():
 
 @pytest.mark.parametrize("insecure", [False, True])
 @on_sockets
-async def test_plain_tcp_is_accepted_only_with_insecure(monkeypatch, insecure):
+async def test_plain_tcp_is_accepted_only_with_insecure(insecure):
     here, there = await socket_pair()
     await there.send_all(b"\0\0\0\1x")
-    at = Door(monkeypatch, insecure=insecure)
+    gate = a_gate(insecure=insecure)
     async with here, there:
-        with at.gate.place(here) as place:
-            entered = await at.gate.enter(here, place)
+        with gate.place(here) as place:
+            entered = await gate.enter(here, place)
         if insecure:
             assert not entered[1].encrypted
             assert await entered[0].receive_some() == b"\0\0\0\1x"

@@ -12,6 +12,10 @@ from support.waiting import comes_true
 from scuttled.gossip.targets import INVITED, Peer, Target, Targets
 from scuttled.trust.invitations import Invitation
 
+pytestmark = on_sockets
+
+INVITATION = Invitation(("10.0.0.1:7960",), b"k" * 32, b"s" * 16, 1_800_000_000_000)
+
 
 def named(member, *answers):
     """Give a member a resolver with these answers, and let it retry without pauses."""
@@ -21,7 +25,6 @@ def named(member, *answers):
     return names
 
 
-@on_sockets
 async def test_the_known_addresses_stay_while_no_name_server_answers(monkeypatch):
     """They are dropped when a server reports that there is no such name."""
     monkeypatch.setattr("scuttled.gossip.dialer.LOOK_SOON_S", 0.05)
@@ -39,7 +42,6 @@ async def test_the_known_addresses_stay_while_no_name_server_answers(monkeypatch
         await comes_true(lambda: dialled.states == ["up"])
 
 
-@on_sockets
 async def test_only_a_bounded_number_of_addresses_of_a_name_is_dialled(monkeypatch):
     monkeypatch.setattr("scuttled.gossip.targets.PEERS_MAX", 5)
     a = Member(1)
@@ -50,7 +52,6 @@ async def test_only_a_bounded_number_of_addresses_of_a_name_is_dialled(monkeypat
         assert (len(dialled.target.peers), dialled.target.left_out) == (5, 11)
 
 
-@on_sockets
 async def test_a_resolver_that_hangs_delays_neither_other_dials_nor_the_end(monkeypatch):
     monkeypatch.setattr("scuttled.gossip.dialer.LOOK_UP_S", 0.05)
     hung, resolve = threading.Event(), socket.getaddrinfo
@@ -72,12 +73,10 @@ async def test_a_resolver_that_hangs_delays_neither_other_dials_nor_the_end(monk
             await comes_true(lambda: all(words in each.reason for each in silent))
             assert await trio.to_thread.run_sync(lambda: 7) == 7  # there are threads left
             await a.gossip.leave("enough")
-            nursery.cancel_scope.cancel()
     finally:
         hung.set()
 
 
-@on_sockets
 async def test_a_refusal_comes_with_a_hint(monkeypatch, caplog):
     """Without the extra `secure` no connection is made beyond this machine."""
     caplog.set_level(logging.INFO)
@@ -94,7 +93,6 @@ async def test_a_refusal_comes_with_a_hint(monkeypatch, caplog):
         assert peer.hint in caplog.text
 
 
-@on_sockets
 async def test_an_address_of_the_other_family_that_fails_is_not_shown():
     a, b = Member(1), Member(2)
     async with listening(b) as nursery:
@@ -114,7 +112,6 @@ async def test_an_address_of_the_other_family_that_fails_is_not_shown():
         ("192.0.2.7:1", "127.0.0.1:2", False),  # another port
     ],
 )
-@on_sockets
 async def test_a_closed_port_of_this_machine_may_be_our_own(listen, address, is_self):
     a = Member(1)
     a.dialer.listen = listen
@@ -130,7 +127,7 @@ async def test_an_invitation_cancels_an_earlier_refusal_but_not_a_link():
     linked = Peer("10.0.0.2:7960", connecting=trio.CancelScope())
     linked.is_up()
     target = Target("all.test", peers={peer.address: peer for peer in (refused, linked)})
-    target.invite(Invitation(("10.0.0.1:7960",), b"k" * 32, b"s" * 16, 1_800_000_000_000))
+    target.invite(INVITATION)
     assert (refused.state, refused.reason, refused.hint) == ("connecting", "", "")
     assert linked.state == "up"
     cancelled = [peer.connecting.cancel_called for peer in (refused, linked)]
@@ -140,7 +137,7 @@ async def test_an_invitation_cancels_an_earlier_refusal_but_not_a_link():
 def test_an_invitation_is_used_once_and_its_target_is_named_after_the_inviter():
     targets = Targets(Member(1).node)
     target = targets.add("10.0.0.1:7960", INVITED)
-    target.invite(Invitation(("10.0.0.1:7960",), b"k" * 32, b"s" * 16, 1_800_000_000_000))
+    target.invite(INVITATION)
     targets.joined(target, Peer("10.0.0.2:7960"))
     assert target.invitation is None
     assert [each.text for each in targets] == ["10.0.0.2:7960"]

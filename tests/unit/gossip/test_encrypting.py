@@ -27,10 +27,13 @@ class Keyed(Member):
         super().__init__(number, make_keyring(seed), insecure=insecure, **options)
         self.environment.rng = Impatient()
 
+    def publish(self, kind, other):
+        self.node.trust.publish(kind, other.node.trust.key, "", read_clocks().wall_ms)
+        self.node.accepted(self.node.models[KEYS])
+
     def invites(self, other):
-        for node, kind, about in ((self, "admit", other), (other, "join", self)):
-            node.node.trust.publish(kind, about.node.trust.key, "", read_clocks().wall_ms)
-            node.node.accepted(node.node.models[KEYS])
+        self.publish("admit", other)
+        other.publish("join", self)
 
     @property
     def links_are_encrypted(self):
@@ -60,8 +63,7 @@ async def test_no_stranger_makes_a_node_give_up_encryption(apart, how):
     a, b, stranger = (Keyed(number, insecure=True) for number in (1, 2, 9))
     b.invites(a)
     if how == "be another member":  # which does not know the key of this node
-        a.node.trust.publish("admit", stranger.node.trust.key, "", read_clocks().wall_ms)
-        a.node.accepted(a.node.models[KEYS])
+        a.publish("admit", stranger)
     first_bytes = []
     refusal = codec.encode(ErrorMessage(Code.KEY, "who are you?"))
 

@@ -3,8 +3,9 @@
 How whole daemons find and keep each other is in tests/virtual/test_peers.py.
 """
 
+import itertools
 import logging
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 import trio
@@ -18,7 +19,17 @@ from scuttled.transport.streams import dial
 pytestmark = on_sockets
 
 
-async def test_attempts_come_ever_later_and_soon_again_after_a_link():
+@asynccontextmanager
+async def linked():
+    """Yield two members, of which the first has dialled the second, and the nursery for dials."""
+    a, b = Member(1), Member(2)
+    async with listening(a, b) as nursery:
+        a.dial(nursery, b.address)
+        await comes_true(lambda: a.node.links and b.node.links)
+        yield a, b, nursery
+
+
+async def test_the_backoff_doubles_and_is_reset_by_a_link():
     a, b = Member(1), Member(2)
     async with listening(b) as nursery:
         a.environment = Names(*[[NOWHERE]] * 12, [b.address])
@@ -33,23 +44,18 @@ async def test_attempts_come_ever_later_and_soon_again_after_a_link():
         assert jitter.most[tried] == 0.1
 
 
-async def test_a_repeated_refusal_is_logged_once_at_each_end(caplog, monkeypatch):
+async def test_a_repeated_refusal_is_logged_once_at_each_end(caplog):
     """The numbers in the message may differ, as those of a wrong clock do."""
     a, b = Member(1), Member(2)
     a.environment.rng = jitter = Impatient()
-    late = iter(range(100, 10_000))
-    hello = a.node.hello
-
-    def off(now):
-        return hello(now._replace(wall_ms=now.wall_ms + 1000 * next(late)))
-
-    monkeypatch.setattr(a.node, "hello", off)
+    hello, ahead_ms = a.node.hello, itertools.count(100_000, 1000)
+    a.node.hello = lambda now: hello(now._replace(wall_ms=now.wall_ms + next(ahead_ms)))
     async with listening(a, b) as nursery:
         peer = a.dial(nursery, b.address)
         await comes_true(lambda: len(jitter.most) > 10)
         assert peer.state == "refused"
     logged = [r.getMessage() for r in caplog.records if "allowed: 60 s" in r.getMessage()]
-    assert sorted(words.split()[0] for words in logged) == ["connection", "peer"]
+    assert sorted(message.split()[0] for message in logged) == ["connection", "peer"]
 
 
 async def test_a_link_that_replaces_another_is_not_logged(caplog):
@@ -69,10 +75,8 @@ async def test_a_link_that_replaces_another_is_not_logged(caplog):
 
 async def test_a_node_that_leaves_says_goodbye_and_accepts_no_link(caplog):
     caplog.set_level(logging.INFO)
-    a, b = Member(1), Member(2)
-    async with listening(a, b) as nursery:
-        peer = a.dial(nursery, b.address)
-        await comes_true(lambda: a.node.links and b.node.links)
+    async with linked() as (a, b, nursery):
+        (peer,) = a.dialer.targets.peers()
         await a.gossip.leave("n1 stops")
         assert not a.node.links
         await comes_true(lambda: not b.node.links)
@@ -87,18 +91,15 @@ async def test_a_node_that_leaves_says_goodbye_and_accepts_no_link(caplog):
 
 
 async def test_the_reason_of_the_peer_is_read_although_sending_has_failed(monkeypatch):
-    a, b = Member(1), Member(2)
     sending = trio.CancelScope()
 
     async def send(link, *others):
-        with sending if link.host is b.node else nullcontext():
+        with sending if link.host.settings.name == "n2" else nullcontext():
             return await stream_io.keep_sending(link, *others)
         raise trio.BrokenResourceError
 
     monkeypatch.setattr("scuttled.gossip.gossip.keep_sending", send)
-    async with listening(b) as nursery:
-        a.dial(nursery, b.address)
-        await comes_true(lambda: a.node.links and b.node.links)
+    async with linked() as (a, b, _):
         (link,) = b.node.links.values()
         sending.cancel()
         a.node.links[b.node.author.node_id].close(Code.LEAVING, "n1 stops")
@@ -110,10 +111,7 @@ async def test_a_link_that_was_silent_too_long_takes_no_more_updates():
 
     The updates and bytes of the old link still count.
     """
-    a, b = Member(1), Member(2)
-    async with listening(a, b) as nursery:
-        a.dial(nursery, b.address)
-        await comes_true(lambda: a.node.links and b.node.links)
+    async with linked() as (a, b, _):
         (link,) = b.node.links.values()
         link.heard_at = link.heard_at._replace(mono_s=link.heard_at.mono_s - 11)
         before = link.updates_in
@@ -144,24 +142,21 @@ async def test_connections_beyond_the_limit_are_closed_at_once(monkeypatch, capl
             await stream.aclose()
 
 
-BUGS = {
-    "in what it receives": (lambda a: a.node, "peer_clock"),
-    "in what it sends": (lambda a: a.node, "cluster_size"),
-    "before the handshake": (lambda a: a.gossip.gate, "enter"),
-}
-
-
-@pytest.mark.parametrize(("whose", "name"), BUGS.values(), ids=BUGS)
+@pytest.mark.parametrize(
+    ("whose", "name"),
+    [
+        pytest.param(lambda b: b.node, "peer_clock", id="in what it receives"),
+        pytest.param(lambda b: b.node, "cluster_size", id="in what it sends"),
+        pytest.param(lambda b: b.gossip.gate, "enter", id="before the handshake"),
+    ],
+)
 async def test_a_bug_in_a_link_ends_only_that_link(whose, name, monkeypatch, caplog):
-    a, b, c = Member(1), Member(2), Member(3)
-    async with listening(a, b, c) as nursery:
-        b.dial(nursery, a.address)
-        await comes_true(lambda: b.node.links and a.node.links)
-        monkeypatch.setattr(whose(a), name, None)  # calls it: TypeError
-        c.dial(nursery, a.address)
+    async with linked() as (a, b, nursery):
+        monkeypatch.setattr(whose(b), name, None)  # calls it: TypeError
+        Member(3).dial(nursery, b.address)
         await comes_true(lambda: "a bug in the link with" in caplog.text)
-        a.put("key", b"1")
-        await comes_true(lambda: b.value("key") == b"1")
+        b.put("key", b"1")
+        await comes_true(lambda: a.value("key") == b"1")
 
 
 async def test_a_bug_in_a_dial_is_logged_and_dialling_goes_on(monkeypatch, caplog):

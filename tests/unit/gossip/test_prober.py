@@ -22,25 +22,18 @@ class World:
 
     def __init__(self):
         self.node = a_node(1)
-        self.peer = a_node(2).hello(NOW)
+        self.peer = a_node(2).hello(NOW)._replace(port=7960, features=(PROBES,))
         environment = Environment()
         environment.rng = random.Random(1)
         gate = ConnectionGate(environment, None, listen="", insecure=True)
-        self.prober = Prober(self.node, environment, gate, self._never)
+        self.prober = Prober(self.node, environment, gate, None)
         self.link = self.linked()
 
-    async def _never(self, link, stream):
-        raise AssertionError("no peer is dialled here")
-
-    def linked(
-        self, *, there = "192.0.2.2:50000", dialled = "", local = False,
-        port = 7960, features = (PROBES,),
-    ):  # fmt: skip
+    def linked(self, there="192.0.2.2:50000", dialled="", local=False, **hello):
         """A link that is up, in place of the one before."""
-        link = Link(
-            self.node, dialled=dialled, now=NOW, channel=Channel(local=local), ends=Ends(there)
-        )
-        link.peer = self.peer._replace(port=port, features=features)
+        channel = Channel(local=local)
+        link = Link(self.node, dialled=dialled, now=NOW, channel=channel, ends=Ends(there))
+        link.peer = self.peer._replace(**hello)
         self.node.links[node_id(2)] = link
         return link
 

@@ -15,20 +15,8 @@ from cryptography.hazmat.primitives.serialization import (
 from support.pki import NOW, certificate, rsa_key, written
 
 from scuttled.errors import ConfigError, DataError, UsageError
-from scuttled.transport.certificates import (
-    BACK,
-    Certificate,
-    chain_fault,
-    common_issuer,
-    is_key_of,
-    issue,
-    key_of_certificate,
-    make_ca,
-    parse_certificates,
-    parse_key,
-    path_to_ca,
-    time_fault,
-)
+from scuttled.transport import certificates
+from scuttled.transport.certificates import chain_fault, issue, make_ca, path_to_ca, time_fault
 from scuttled.transport.pki import read_pki
 
 ROOT = certificate("Root", ca=True)
@@ -39,9 +27,8 @@ DAY = timedelta(days=1)
 
 def timed(subject, since_days, for_days, by=ROOT, **more):
     """A certificate that became valid `since_days` ago and expires in `for_days`."""
-    return certificate(
-        subject, by=by, begins=NOW - since_days * DAY, ends=NOW + for_days * DAY, **more
-    )
+    begins, ends = NOW - since_days * DAY, NOW + for_days * DAY
+    return certificate(subject, by=by, begins=begins, ends=ends, **more)
 
 
 def wall_ms(at):
@@ -49,7 +36,7 @@ def wall_ms(at):
 
 
 def read(*chain):
-    return tuple(Certificate(held.certificate) for held in chain)
+    return tuple(certificates.Certificate(held.certificate) for held in chain)
 
 
 def limits(found):
@@ -66,19 +53,19 @@ def test_a_certificate_is_valid_for_its_host_names():
 
 
 def test_der_is_read_unless_it_is_cut_off():
-    [found] = parse_certificates(DER, "x")
+    [found] = certificates.parse_certificates(DER, "x")
     assert found.der == DER
     for size in (0, 1, 100, 300):
         with pytest.raises(DataError):
-            parse_certificates(DER[:size], "x")
+            certificates.parse_certificates(DER[:size], "x")
 
 
 def test_the_issuer_of_keys_is_the_same_on_every_machine():
-    here = common_issuer()
+    here = certificates.common_issuer()
     digest = "e482225b1c54cbad7bce7618afb63bf3b097233bb73668eb549f35ce1c6b1c6c"
     assert sha256(here.pem).hexdigest() == digest, "earlier versions have this one"
     assert limits(here.x509) == (True, 0)
-    assert key_of_certificate(DER) == b"", "of another issuer"
+    assert certificates.key_of_certificate(DER) == b"", "of another issuer"
 
 
 def test_the_fault_of_a_validity_period_names_dates_and_remedy():
@@ -118,10 +105,10 @@ def test_an_issued_certificate_is_valid_for_servers_clients_and_its_names():
     assert issued.certificate.names == ("web1", "*.lan", "10.0.0.1", "fd00::1")
     assert issued.certificate.uses_missing == []
     assert path_to_ca([issued.certificate], [ca.certificate])
-    assert is_key_of(parse_key(issued.key_pem, "key"), issued.certificate)
+    assert certificates.is_key_of(certificates.parse_key(issued.key_pem, "key"), issued.certificate)
     for each in (ca.certificate, issued.certificate):
         assert time_fault(each, NOW - timedelta(hours=23)) == "", "a clock may be behind by hours"
-        assert each.begins == NOW - BACK
+        assert each.begins == NOW - certificates.BACK
     assert issue(ca, "web1", [], 300, NOW).certificate.ends == ca.certificate.ends
     assert limits(ca.certificate.x509) == (True, 0), "below it there is no other CA"
     assert not issued.certificate.is_ca
@@ -134,20 +121,17 @@ def test_a_certificate_for_an_invalid_host_name_is_rejected(name):
 
 
 SEALED = LEAF.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"x"))
-ONE_WAY = certificate(
-    "web1", by=ROOT, key=LEAF.key, uses=(x509.oid.ExtendedKeyUsageOID.SERVER_AUTH,)
-)
+ONE_WAY = certificate("web1", by=ROOT, key=LEAF.key, uses=[x509.ExtendedKeyUsageOID.SERVER_AUTH])
 
 
 def _files(folder, **changed):
-    return written(
-        folder, **{"ca_crt": ROOT.pem, "web1_crt": LEAF.pem, "web1_key": LEAF.key_pem, **changed}
-    )
+    files = {"ca_crt": ROOT.pem, "web1_crt": LEAF.pem, "web1_key": LEAF.key_pem, **changed}
+    return written(folder, **files)
 
 
-def _refused(ca, cert, key, **environ):
+def _refused(ca, cert, key):
     with pytest.raises(ConfigError) as refused:
-        read_pki(ca, cert, key, environ)
+        read_pki(ca, cert, key, {})
     return refused.value
 
 
@@ -156,7 +140,7 @@ def test_ca_certificate_and_key_or_only_a_ca_or_nothing_is_read(tmp_path):
     pki = read_pki(*files.values(), {})
     assert (pki.leaf.subject, pki.leaf.issuer) == ("web1", "Root")
     assert pki.renewal == "scuttled cert issue web1 --renew && scuttled reload"
-    assert pki.warnings(wall_ms(LEAF.certificate.not_valid_before_utc + timedelta(days=1))) == []
+    assert pki.warnings(wall_ms(LEAF.certificate.not_valid_before_utc + DAY)) == []
     assert read_pki(files["ca_crt"], "", "", {}).leaf is None, "it shows no certificate"
     assert read_pki("", "", "", {}) is None
 
@@ -233,7 +217,7 @@ def test_a_file_with_other_content_is_rejected_by_name(tmp_path, file, text, wor
 def test_certificates_that_peers_reject_cause_warnings(tmp_path):
     files = _files(tmp_path, ca_crt=certificate("Other", ca=True).pem)
     ends = LEAF.certificate.not_valid_after_utc
-    of_ca, late, foreign = read_pki(*files.values(), {}).warnings(wall_ms(ends - timedelta(days=3)))
+    of_ca, late, foreign = read_pki(*files.values(), {}).warnings(wall_ms(ends - 3 * DAY))
     assert of_ca.startswith("the CA 'Other'")
     assert "has no chain to a CA in tls.ca ('Other')" in foreign
     assert "expires at" in late

@@ -1,10 +1,6 @@
 """Streams between nodes: listening, dialling, and their errors."""
 
-import errno
-import grp
-import os
 import socket
-from unittest.mock import Mock
 
 import pytest
 import trio
@@ -13,16 +9,10 @@ from support.sockets import NOWHERE, on_sockets, socket_pair
 from scuttled.errors import CantCreate, ConfigError
 from scuttled.protocol.handshake import Ends
 from scuttled.runtime.machine import own_addresses
-from scuttled.transport.streams import (
-    ControlListener,
-    bound_address,
-    bytes_unread,
-    dial,
-    ends_of,
-    look_up,
-    open_listeners,
-    remote_name,
-)
+from scuttled.transport import streams
+from scuttled.transport.streams import bound_address, dial, ends_of, look_up, open_listeners
+
+pytestmark = on_sockets
 
 
 def _has_ipv6():
@@ -41,7 +31,6 @@ needs_ipv6 = pytest.mark.skipif(not _has_ipv6(), reason="no IPv6 here")
     "address",
     ["127.0.0.1:0", "localhost:0", pytest.param("[::1]:0", marks=needs_ipv6), "unix:{}/gossip"],
 )
-@on_sockets
 async def test_both_ends_exchange_data_and_know_their_addresses(tmp_path, address):
     listener, *_ = await open_listeners(address.format(tmp_path))
     async with listener:
@@ -52,7 +41,7 @@ async def test_both_ends_exchange_data_and_know_their_addresses(tmp_path, addres
             for one, two in ((client, server), (server, client)):
                 await one.send_all(b"x")
                 assert await two.receive_some() == b"x"
-            assert "?" not in (remote_name(client), remote_name(server))
+            assert "?" not in (streams.remote_name(client), streams.remote_name(server))
             if address.startswith("unix:"):
                 assert ends_of(client, "") == ends_of(server) == Ends()
             else:
@@ -60,17 +49,9 @@ async def test_both_ends_exchange_data_and_know_their_addresses(tmp_path, addres
                 dialer = f"{host}:{client.socket.getsockname()[1]}"
                 assert ends_of(client, where) == Ends(where, host.strip("[]"), where)
                 assert ends_of(server) == Ends(dialer, host.strip("[]"), "")
-        assert remote_name(client) == "?", "the connection is dead"
+        assert streams.remote_name(client) == "?", "the connection is dead"
 
 
-def test_a_control_socket_whose_group_can_not_be_set_is_removed(tmp_path, monkeypatch):
-    monkeypatch.setattr(os, "chown", Mock(side_effect=PermissionError(errno.EPERM, "no")))
-    with pytest.raises(CantCreate, match="can't create control socket"):
-        ControlListener(str(tmp_path / "socket"), 0o660, grp.getgrall()[0].gr_name)
-    assert not list(tmp_path.iterdir())
-
-
-@on_sockets
 async def test_addresses_that_are_in_use_closed_or_foreign_are_errors():
     listener, *_ = await open_listeners("127.0.0.1:0")
     async with listener:
@@ -89,7 +70,6 @@ async def test_addresses_that_are_in_use_closed_or_foreign_are_errors():
         await open_listeners("unix:/nowhere/x")
 
 
-@on_sockets
 async def test_plain_tcp_beyond_loopback_needs_insecure():
     hosts = [host for host in own_addresses() if ":" not in host]
     if not hosts:
@@ -104,19 +84,17 @@ async def test_plain_tcp_beyond_loopback_needs_insecure():
             pass
 
 
-@on_sockets
 async def test_a_closed_stream_has_no_unread_bytes():
     """A daemon that stops checks its callers, and one may disconnect at that moment."""
     here, there = await socket_pair()
     async with there:
         await there.send_all(b"asked")
-        assert bytes_unread(here) == 5
+        assert streams.bytes_unread(here) == 5
         await here.aclose()
-        assert bytes_unread(here) == 0
+        assert streams.bytes_unread(here) == 0
 
 
 @needs_ipv6
-@on_sockets
 async def test_listening_everywhere_uses_one_port_of_both_families():
     listeners = await open_listeners("[::]:0")
     assert len(listeners) == 2
@@ -140,7 +118,6 @@ async def test_listening_everywhere_uses_one_port_of_both_families():
 
 
 @needs_ipv6
-@on_sockets
 async def test_a_socket_for_both_families_reports_ipv4_addresses_as_such():
     with socket.socket(socket.AF_INET6) as sock:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -154,7 +131,6 @@ async def test_a_socket_for_both_families_reports_ipv4_addresses_as_such():
                 assert ends_of(taken) == Ends(there, "127.0.0.1", "")
 
 
-@on_sockets
 async def test_each_address_of_a_name_is_found_once_and_an_address_is_not_looked_up(monkeypatch):
     found = [
         (socket.AF_INET6, 1, 6, "", ("fe80::1", 7960, 0, 3)),

@@ -5,6 +5,7 @@ import os
 import shutil
 import socket
 import stat
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -52,11 +53,9 @@ async def test_a_stale_socket_is_replaced_and_that_of_another_daemon_stays(path)
         dead.bind(path)
     async with ControlListener(path, 0o660, ""):
         with pytest.raises(CantCreate, match="another daemon uses") as caught:
-            async with ControlListener(path, 0o660, ""):
-                pass
+            ControlListener(path, 0o660, "")
         assert "--socket PATH" in caught.value.hint
-        async with await trio.open_unix_socket(path):
-            pass
+        await (await trio.open_unix_socket(path)).aclose()
     link = f"{path}.link"
     os.symlink(path, link)
     async with ControlListener(link, 0o660, ""):
@@ -74,27 +73,23 @@ async def test_an_unusable_path_or_group_is_refused(path):
     os.makedirs(path)
     link = f"{path}.link"
     os.symlink("/nowhere/s", link)
-    for place, group, error, words in (
+    for place, group, error, message in (
         (path, "", CantCreate, "it is not a socket"),
         ("/proc/x/y", "", CantCreate, "can't create control socket /proc/x/y"),
         (link, "", CantCreate, "a link to /nowhere/s, whose directory does not exist"),
         (f"{path}/s", "no such group", ConfigError, "there is no group 'no such group'"),
     ):
-        with pytest.raises(error, match=words):
-            async with ControlListener(place, 0o660, group):
-                pass
+        with pytest.raises(error, match=message):
+            ControlListener(place, 0o660, group)
     assert stat.S_ISDIR(os.stat(path).st_mode)
 
 
 async def test_a_group_that_the_daemon_is_not_in_is_refused_with_a_hint(path, monkeypatch):
-    def chown(*_):
-        raise PermissionError(errno.EPERM, "Operation not permitted")
-
-    monkeypatch.setattr(os, "chown", chown)
-    with pytest.raises(CantCreate, match="not permitted") as caught:
-        async with ControlListener(path, 0o660, "root"):
-            pass
+    monkeypatch.setattr(os, "chown", Mock(side_effect=PermissionError(errno.EPERM, "not allowed")))
+    with pytest.raises(CantCreate, match=r"can't create control socket .*not allowed") as caught:
+        ControlListener(path, 0o660, "root")
     assert "must be in that group" in caught.value.hint
+    assert not os.listdir(os.path.dirname(path))
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can become another user")
