@@ -7,6 +7,8 @@ that are documented stay as they are. Look at `git diff --stat` before you commi
 small.
 """
 
+# ruff: noqa: E402 - a script, which finds its imports from where it lies
+
 import sys
 import tempfile
 import zlib
@@ -19,21 +21,14 @@ import msgpack
 HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent)]
 
-from support.scenes import Line, a_keyed_node, at, default, write  # noqa: E402 - a script
-from support.virtual_fleet import VirtualFleet  # noqa: E402
-from support.waiting import until  # noqa: E402
+from support.scenes import Line, a_keyed_node, at, default, write
+from support.virtual_fleet import VirtualFleet
+from support.waiting import until
 
-from scuttled.protocol import codec  # noqa: E402
-from scuttled.protocol.link import Link  # noqa: E402
-from scuttled.protocol.messages import (  # noqa: E402
-    Join,
-    PaceMessage,
-    Proof,
-    Query,
-    Reply,
-    Response,
-)
-from scuttled.replica.update import NodeId, Source  # noqa: E402
+from scuttled.protocol import codec
+from scuttled.protocol.link import Link
+from scuttled.protocol.messages import Join, PaceMessage, Proof, Query, Reply, Response
+from scuttled.replica.update import NodeId, Source
 
 CORPUS = HERE / "corpus"
 

@@ -8,7 +8,7 @@ import re
 import tempfile
 from pathlib import Path
 
-from support.fuzzing import Target, check_words
+from support.fuzzing import Target, check_message
 
 from scuttled.config import config
 from scuttled.config.settings import SETTINGS
@@ -57,12 +57,12 @@ class ConfigTarget(Target):
                 loaded = config.load(environ, file=str(path))
             except (ConfigError, UsageError) as error:
                 places = (str(path), "SCUTTLED_", "control.socket")
-                check_words(error.message, most=1 << 21, any_of=places)
+                check_message(error.message, most=1 << 21, any_of=places)
                 return
             try:
                 config.check_listen(loaded.config, has_tls=False)
             except (ConfigError, Unavailable) as error:
-                check_words(error.message, most=100_000, any_of=("listen",))
+                check_message(error.message, most=100_000, any_of=("listen",))
             written = "\n".join(f"{key} = {value}" for key, value, _ in loaded.settings())
             if re.search("[\udc80-\udcff]", written):
                 return  # a name in the environment that is no UTF-8, which TOML can't hold

@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import msgpack
-from support.fuzzing import CORPUS, Target, check_words
+from support.fuzzing import CORPUS, Target, check_message
 from support.scenes import state
 
 from scuttled.errors import StorageError
@@ -85,7 +85,7 @@ class DatabaseTarget(Target):
             try:
                 self._open(Path(folder), base, rng)
             except StorageError as error:
-                check_words(error.message, most=1000, any_of=(folder,))
+                check_message(error.message, most=1000, any_of=(folder,))
 
     def _open(self, folder, base, rng):
         """As a daemon does."""
@@ -136,11 +136,8 @@ def unpack(data):
 
 def load(storage, node_id, life):
     """A node that keeps what it was given."""
-    node = Node(
-        Author(node_id, life, now_ms=lambda: NOW_MS),
-        NodeSettings("n", "default", bytes(8)),
-        stored=True,
-    )
+    author = Author(node_id, life, now_ms=lambda: NOW_MS)
+    node = Node(author, NodeSettings("n", "default", bytes(8)), stored=True)
     node.given = list(storage.load())
     node.begin(node.given, NOW_MS)
     return node

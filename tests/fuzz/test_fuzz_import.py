@@ -5,7 +5,7 @@ The daemon accepts everything that the command accepts, so nothing is rejected i
 
 import io
 
-from support.fuzzing import Target, check_words
+from support.fuzzing import Target, check_message
 from support.scenes import NOW, WALL, a_door, a_node, finished
 from support.soundness import check_node
 
@@ -45,7 +45,7 @@ class ImportTarget(Target):
             loads = list(batched(run.changes(file, WALL)))
         except DataError as error:
             places = ("line ", "entry ", "empty", "compressed")
-            check_words(error.message, most=1000, any_of=places)
+            check_message(error.message, most=1000, any_of=places)
             return
         node = a_node(1)
         requests = Requests(node, a_door())

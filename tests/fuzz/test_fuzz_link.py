@@ -5,7 +5,7 @@ linked with an honest one, and both must become equal.
 """
 
 import msgpack
-from support.fuzzing import CORPUS, Target, check_words, frames
+from support.fuzzing import CORPUS, Target, check_message, frames
 from support.mutate import Mutator
 from support.nodes import MemoryDisk
 from support.scenes import Line, default, node_id, save, state
@@ -114,7 +114,7 @@ class LinkTarget(Target):
                 if reads:
                     link.draw(clock.now)
         except RemoteProtocolError as error:
-            check_words(error.message, most=1000)
+            check_message(error.message, most=1000)
             link.close(Code.PROTOCOL, error.message)
         for _ in range(3):
             link.tick(clock.go_on())

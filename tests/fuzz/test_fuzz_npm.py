@@ -6,7 +6,7 @@ the state in valid lines.
 
 import json
 
-from support.fuzzing import Target, check_words
+from support.fuzzing import Target, check_message
 from support.mutate import Mutator
 from support.scenes import node_id, save
 from support.soundness import SOURCES_MAX, check_node, hear_all, no_constant, read_as_npm
@@ -72,13 +72,12 @@ class NpmServer(Target):
                 if talk.wants_to_send(NOW):
                     check_lines(talk.draw(NOW))
         except RemoteProtocolError as error:
-            check_words(error.message, most=1000)
+            check_message(error.message, most=1000)
         talk.end()
         save(node)
         check_node(node, NOW)
-        check_lines(
-            b"".join(map(translation.write_line, hear_all(NpmConversation(bridge, NOW), NOW)))
-        )
+        for message in hear_all(NpmConversation(bridge, NOW), NOW):
+            check_lines(translation.write_line(message))
         read_as_npm(node, NOW)
 
 

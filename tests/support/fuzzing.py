@@ -60,10 +60,10 @@ def lower_maxima(patch):
     patch.setattr("scuttled.node.node.MODELS_MAX", MODELS_MAX)
 
 
-def check_words(words, *, most, any_of=("",)):
+def check_message(message, *, most, any_of=("",)):
     """Check that an error is short, and names the place."""
-    assert len(words) < most, f"an error of {len(words)} characters"
-    assert any(word in words for word in any_of), words
+    assert len(message) < most, f"an error of {len(message)} characters"
+    assert any(word in message for word in any_of), message
 
 
 def frames(data):

@@ -26,9 +26,8 @@ from scuttled.transport import streams
 
 def feed(data, size):
     lines = LineDecoder()
-    found = [
-        each for start in range(0, len(data), size) for each in lines.feed(data[start:][:size])
-    ]
+    pieces = (data[start : start + size] for start in range(0, len(data), size))
+    found = [each for piece in pieces for each in lines.feed(piece)]
     assert len(lines._rest) <= translation.LINE_BYTES_MAX
     return found
 
@@ -66,18 +65,10 @@ def test_a_line_that_no_npm_peer_sends_ends_the_conversation():
 
 
 def test_odd_names_and_times_are_accepted_or_left_out():
-    lines = [
-        '{"id":"x","clock":{"A":"zzz","B":true,"__proto__":5}}',
-        '[["__proto__",1],2,"x"]',
-        '[["k",1],2100000000000.5,"x"]',
-        '[["k",1],3,"__proto__"]',
-        '["dispose"]',
-        f'[["constructor","fine"],{WALL}.002,"constructor"]',
-        '"SYNC"',
-    ]
+    odd = [["__proto__", 1], 2, "x"], [["k", 1], 2.1e12 + 0.5, "x"], [["k", 1], 3, "__proto__"]
+    fine = [["constructor", "fine"], WALL + 0.002, "constructor"]
     node = a_node()
-    talk = NpmConversation(Bridge(node, "default"), NOW)
-    talk.feed("".join(f"{line}\n" for line in lines).encode(), NOW)
+    talk = peer(node, "x", *odd, ["dispose"], fine, "SYNC", A="zzz", B=True, __proto__=5)
     assert values(default(node)) == {"constructor": "fine"}
     assert talk.left_out == {
         'a change that is not ["key", value]': 1,
@@ -115,9 +106,8 @@ def test_an_update_of_one_source_too_many_is_left_out(monkeypatch):
     node = a_node()
     talk = peer(node, "A", *[[[f"k{n}", n], WALL, f"source{n}"] for n in range(60)])
     assert len(default(node).clock) == 50
-    assert talk.left_out == {
-        "model 'default' has the maximum of 50 sources": 60 - default(node).count
-    }
+    left_out = 60 - default(node).count
+    assert talk.left_out == {"model 'default' has the maximum of 50 sources": left_out}
     say(talk, [["k0", "again"], WALL + 1, "source0"])
     write(node, "ours")
     held = values(default(node))
@@ -148,9 +138,8 @@ def test_a_full_node_takes_deletions_and_later_asks_for_the_rest():
     assert talk.due_s() == due_s + session.ROOM_LOOK_S
     node.capacity.most = 1_000_000
     assert talk.wants_to_send(at(due_s))
-    with pytest.raises(
-        RemoteProtocolError, match="updates again: reconnect to send the updates that were left out"
-    ):
+    message = "updates again: reconnect to send the updates that were left out"
+    with pytest.raises(RemoteProtocolError, match=message):
         talk.draw(at(due_s))
     talk.end()
     assert said(peer(node, "A", A=WALL + 2))[0]["clock"].get("A", 0) < WALL + 1
@@ -164,10 +153,7 @@ def test_a_bad_target_is_refused():
         ("bucket:app.{", "missing closing brace"),
         ("bucket:app.{}", "expected 1 to 64 different parts"),
         ("bucket:app.{a=map,a=log}", "different parts"),
-        (
-            "bucket:app.{a=set}",
-            r"invalid type 'set' of part 'a' \(allowed: map, value, events, log\)",
-        ),
+        ("bucket:a{a=set}", r"invalid type 'set' of part 'a' \(allowed: map, value, events, log\)"),
         ("bucket:app.{a}", "invalid type '' of part 'a'"),
         ("bucket:app.{=map}", "part ''"),
         ("bucket:app.{constructor=map}", "the part constructor, which ends"),

@@ -80,9 +80,8 @@ def test_values_that_javascript_cannot_read_are_not_sent():
 def test_numbers_as_names_are_written_like_in_javascript():
     numbers = {5: "5", -3: "-3", 1.5: "1.5", True: "true", 10**20: "1" + "0" * 20, 2.0: "2"}
     assert [name_of(number) for number in numbers] == list(numbers.values())
-    assert [name_of(value) for value in (False, 1e-7, 10**21, None, [1])] == [
-        *("false", 1e-7, 10**21, None, [1])
-    ]
+    assert name_of(False) == "false"
+    assert all(name_of(value) == value for value in (1e-7, 10**21, None, [1]))
 
 
 # --- removals of append-only ---------------------------------------------------------------------

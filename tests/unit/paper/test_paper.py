@@ -6,36 +6,17 @@ import numpy as np
 import pytest
 
 from scuttled.errors import UsageError
-from scuttled.paper import report
-from scuttled.paper.experiments import (
-    BY_VECTOR,
-    FIG2,
-    FLOW,
-    FLOW_S,
-    ORDERS,
-    Copies,
-    Experiment,
-    Point,
-    Timetable,
-    choose,
-    rate_per_s,
-    rows,
-    run_fig2,
-    run_flow,
-)
+from scuttled.paper import experiments, report
+from scuttled.paper.experiments import ORDERS, Copies, Timetable, choose, rows, run_fig2, run_flow
 from scuttled.paper.spread import spread
 
 LUCK = np.random.default_rng(1)
-LESS = 0.25  # of scuttle-depth's peak staleness, that ours is below it at least
 SMALL = {"nodes": 48, "budget": 38}  # as overloaded as 128 nodes with 100 updates a message
 
 
-def peak_s(course):
-    return course.peak_of_mean_s()
-
-
 def test_the_load_is_the_papers_and_each_node_meets_one_other_each_second():
-    assert [rate_per_s(s) for s in (0, 24, 25, 74, 75, 119, 120)] == [1, 1, 2, 2, 1, 1, 0]
+    rates = {0: 1, 24: 1, 25: 2, 74: 2, 75: 1, 119: 1, 120: 0}
+    assert {second: experiments.rate_per_s(second) for second in rates} == rates
     one, same, other = (Timetable(seed, 8, 4).second(0, [2.0] * 8) for seed in (1, 1, 2))
     assert one == same != other
     timetable = Timetable(3, 8, 4)
@@ -72,7 +53,7 @@ def overloaded():
         ("ours", {0, 1}),  # the third node's copy of key 0 is stale since 1; 1 was written last
     ],
 )
-def test_each_order_sends_what_it_says(order, sent):
+def test_each_order_chooses_its_updates_if_not_all_fit(order, sent):
     keys, wanted = choose(order, overloaded(), 0, 2, 2, LUCK)
     assert (set(keys.tolist()), wanted) == (sent, 5)
 
@@ -90,7 +71,7 @@ def test_what_fits_is_sent_whole(order):
     assert not copies.waiting_s(9.0)[2].any()
 
 
-@pytest.mark.parametrize("order", sorted(BY_VECTOR))
+@pytest.mark.parametrize("order", sorted(experiments.BY_VECTOR))
 def test_scuttlebutt_never_skips_a_version_of_a_source(order):
     """Else the receiver's vector would claim what it lacks."""
     copies = overloaded()
@@ -112,12 +93,12 @@ def test_scuttlebutt_never_skips_a_version_of_a_source(order):
 )
 def test_our_order_stays_a_quarter_below_scuttle_depth(seed, cluster):
     depth, ours = (run_fig2(order, seed, **cluster) for order in ("depth", "ours"))
-    assert peak_s(ours) <= (1 - LESS) * peak_s(depth)
+    assert ours.peak_of_mean_s() <= 0.75 * depth.peak_of_mean_s()
 
 
 def test_flow_control_finds_the_capacity_again_when_it_is_halved():
     course = run_flow("ours", 1, nodes=32, budget=50)
-    before, after = fmean(course.rate[70:90]), fmean(course.rate[130:FLOW_S])
+    before, after = fmean(course.rate[70:90]), fmean(course.rate[130 : experiments.FLOW_S])
     assert 0 < after < before
     assert after == pytest.approx(before / 2, rel=0.25)
     assert course.rate[0] == course.rate[15] == 0.0
@@ -125,11 +106,11 @@ def test_flow_control_finds_the_capacity_again_when_it_is_halved():
 
 def test_every_point_has_a_row_for_every_order_that_was_run():
     flows = {("ours", 8): run_flow("ours", 1, nodes=8, budget=20)}
-    found = list(rows(FLOW, flows))
-    assert [row.point for row in found] == FLOW
+    found = list(rows(experiments.FLOW, flows))
+    assert [row.point for row in found] == experiments.FLOW
     assert all(row.paper is None and row.ratio is None for row in found)
     assert all(row.low <= row.here <= row.high or row.low == row.high for row in found)
-    point = Point("one", "s", lambda course: [1.0, 2.0, 3.0], {8: {"ours": 4.0}})
+    point = experiments.Point("one", "s", lambda course: [1.0, 2.0, 3.0], {8: {"ours": 4.0}})
     (row,) = rows([point], flows)
     assert (row.here, row.ratio) == (2.0, 0.5)
 
@@ -138,7 +119,7 @@ def test_every_point_has_a_row_for_every_order_that_was_run():
 def small():
     """Named and sized as the paper's, of fewer nodes."""
     flows = {(order, 128): run_fig2(order, 1, nodes=12, budget=10) for order in ORDERS}
-    return Experiment("fig2", 1, flows, list(rows(FIG2, flows)))
+    return experiments.Experiment("fig2", 1, flows, list(rows(experiments.FIG2, flows)))
 
 
 @pytest.mark.parametrize("suffix", [".svg", pytest.param(".png", marks=pytest.mark.long)])

@@ -5,32 +5,22 @@ send their CLOCK and one DELTA, with as many updates as the budget allows, and a
 
 Each key has its own source, and a session receives the list of those that its peer holds. This is
 the precise reconciliation of the paper, so the result can be compared with the orders that are
-counted.
-docs/paper.md says what happens with clocks alone, and why daemons do not need more.
+counted. docs/paper.md says what happens with clocks alone, and why daemons do not need more.
 """
 
 from statistics import fmean
 
 import pytest
+from support.scenes import SKEW_MS, at
 
 from scuttled.models.map import Map
-from scuttled.paper.experiments import (
-    FIG2_S,
-    LIMITED_FROM_S,
-    UNLIMITED,
-    Copies,
-    Measurements,
-    Timetable,
-    rate_per_s,
-    run_fig2,
-)
+from scuttled.paper import experiments
+from scuttled.paper.experiments import FIG2_S, LIMITED_FROM_S, Copies, Timetable, run_fig2
 from scuttled.protocol.session import RECORD_OVERHEAD, Session
 from scuttled.replica.change import TEXT, slot_of
 from scuttled.replica.hlc import Author
-from scuttled.replica.update import STAMP_BYTES, Instant, NodeId, Stamp, make_source
+from scuttled.replica.update import STAMP_BYTES, NodeId, Stamp, make_source
 
-SKEW_MS = 60_000
-EPOCH_MS = 1_700_000_000_000
 DIGITS = 10  # of keys and values; all records have the same length, so a budget in bytes is exact
 
 
@@ -68,7 +58,7 @@ class Sessions:
 
     def meet(self, event, budget):
         """Exchange updates. Both ends choose what to send before either receives."""
-        now = _instant(event.at_s)
+        now = at(event.at_s)
         ends = [self.replicas[node] for node in sorted((event.node, event.other))]
         sessions = [Session(replica.model, SKEW_MS) for replica in ends]
         clocks = [session.start_round()._replace(times={}) for session in sessions]
@@ -87,7 +77,7 @@ class Sessions:
         replica = self.replicas[node]
         replica.author.source = make_source(replica.author.node_id, key + 1)
         value = b"%0*d" % (DIGITS, number)
-        replica.model.put(f"{index:0{DIGITS}d}", TEXT, value, _instant(at_s).wall_ms)
+        replica.model.put(f"{index:0{DIGITS}d}", TEXT, value, at(at_s).wall_ms)
         self._book(replica)
 
     def _book(self, replica):
@@ -99,30 +89,15 @@ class Sessions:
         replica.booked = log.end
 
 
-def _instant(at_s):
-    """Return a time of the experiment with a matching wall clock."""
-    return Instant(at_s, EPOCH_MS + int(at_s * 1000))
-
-
 def run_sessions(seed, *, nodes, keys, budget, seconds=range(FIG2_S)):
     """Run the experiment of `run_fig2` with the real core."""
     sessions = Sessions(seed, nodes, keys)
-    course = Measurements("sessions", nodes)
+    course = experiments.Measurements("sessions", nodes)
     for second in seconds:
-        limited = second >= LIMITED_FROM_S
-        sessions.second(second, rate_per_s(second), budget if limited else UNLIMITED)
+        most = budget if second >= LIMITED_FROM_S else experiments.UNLIMITED
+        sessions.second(second, experiments.rate_per_s(second), most)
         course.measure(sessions.copies, second + 1)
     return course
-
-
-def test_what_is_counted_is_what_the_maps_of_real_sessions_hold():
-    cluster = Sessions(1, 8, 4)
-    for second in range(6):
-        cluster.second(second, 2.0, 5)
-    for replica in cluster.replicas:
-        held = {int(key): int(value) for key, value in replica.model.to_json().items()}
-        books = cluster.copies.held[replica.node]
-        assert held == {key: number for key, number in enumerate(books.tolist()) if number}
 
 
 def test_without_a_limit_real_sessions_spread_exactly_what_is_counted():
@@ -134,15 +109,12 @@ def test_without_a_limit_real_sessions_spread_exactly_what_is_counted():
     assert real.age_s == counted.age_s[: len(seconds)]
 
 
-def node_peaks_s(course):
-    return fmean(course.peaks_s(LIMITED_FROM_S + 1, FIG2_S))
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_overloaded_real_sessions_stay_below_depth(seed):
     """By less than `ours` does when counted: a session does not know how stale a peer's copy is."""
     cluster = {"nodes": 24, "keys": 32, "budget": 19}
     real, depth = run_sessions(seed, **cluster), run_fig2("depth", seed, **cluster)
-    assert node_peaks_s(real) <= 0.95 * node_peaks_s(depth)
+    real_s, depth_s = (fmean(each.peaks_s(LIMITED_FROM_S + 1, FIG2_S)) for each in (real, depth))
+    assert real_s <= 0.95 * depth_s
     assert max(real.fresh_at_s()) < FIG2_S

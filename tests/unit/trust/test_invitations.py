@@ -11,16 +11,7 @@ from scuttled.errors import DataError, Refused, StorageError
 from scuttled.protocol.handshake import Refusal
 from scuttled.protocol.messages import Code
 from scuttled.trust import invitations as module
-from scuttled.trust.invitations import (
-    CAME,
-    EXPELLED,
-    JOINED,
-    PREFIX,
-    REMEMBERED_MS,
-    Invitation,
-    Invitations,
-    read_line,
-)
+from scuttled.trust.invitations import CAME, EXPELLED, JOINED, Invitation, Invitations, read_line
 
 NOW = 1_800_000_000_000
 HOUR = 3_600_000
@@ -49,7 +40,7 @@ def test_a_line_is_read_as_it_was_made(addresses, key, secret, expires_s, wrong)
     "pasted",
     [
         f"{LINE[:40]}\n  {LINE[40:]}\r\n",
-        f"{PREFIX}\n{LINE[len(PREFIX) :]}",
+        f"{module.PREFIX}\n{LINE[len(module.PREFIX) :]}",
         f"> {LINE[:60]}\n> {LINE[60:]}\n> see you",
         f"\ufeff{LINE[:20]}\u200b{LINE[20:]}\u00ad",
         f"“{LINE}”",
@@ -62,13 +53,13 @@ def test_a_line_is_found_in_what_people_paste(pasted):
 
 
 def test_every_wrong_missing_or_added_character_is_noticed():
-    for at in range(len(PREFIX), len(LINE)):
+    for at in range(len(module.PREFIX), len(LINE)):
         wrong = [LINE[:at] + other + LINE[at + 1 :] for other in "aB-" if other != LINE[at]]
         for text in [*wrong, LINE[:at]]:
             with pytest.raises(DataError, match="mistyped or cut off") as caught:
                 read_line(text)
             assert LINE[60:80] not in f"{caught.value.message}{caught.value.hint}", "the secret"
-    for at in range(len(PREFIX) + 1, len(LINE)):
+    for at in range(len(module.PREFIX) + 1, len(LINE)):
         with pytest.raises(DataError):
             read_line(LINE[:at] + "!.*=$"[at % 5] + LINE[at:])
 
@@ -78,8 +69,8 @@ def test_every_wrong_missing_or_added_character_is_noticed():
     [
         ("db1:7960", "begins with scuttled-"),
         ("", "begins with scuttled-"),
-        (PREFIX + "a" * module.LINE_CHARS_MAX, f"at most {module.LINE_CHARS_MAX}"),
-        (PREFIX + "\N{SNOWMAN}" * 80, "mistyped"),
+        (module.PREFIX + "a" * module.LINE_CHARS_MAX, f"at most {module.LINE_CHARS_MAX}"),
+        (module.PREFIX + "\N{SNOWMAN}" * 80, "mistyped"),
     ],
 )
 def test_other_text_is_refused(text, words):
@@ -130,9 +121,7 @@ def test_uses_and_keys_are_stored_but_no_secret():
     assert "used up" in refusal(Invitations(None, files.written[-1], KEY), SECRET, THIRD)
     assert SECRET.hex() not in "".join(files.written)
     assert SECRET.decode() not in "".join(files.written)
-    copy = Invitations(
-        None, files.written[-1], OTHER
-    )  # of a state directory: it takes a key of its own
+    copy = Invitations(None, files.written[-1], OTHER)  # a copied directory gets another key
     assert (copy.count(NOW), copy.keys(JOINED)) == (0, [])
     again.change_key(OTHER)
     assert (again.count(NOW), again.keys(JOINED)) == (0, [])
@@ -184,7 +173,7 @@ def test_the_number_of_invitations_is_limited_without_used_and_old_ones(monkeypa
     invitations.redeem(bytes(16), KEY, NOW)
     invitations.give(SECRET, 1, NOW + HOUR, NOW)
     invitations.redeem(SECRET, KEY, NOW)
-    later = NOW + HOUR + REMEMBERED_MS + 1
+    later = NOW + HOUR + module.REMEMBERED_MS + 1
     invitations.give(SECOND, 1, later + HOUR, later)
     assert "this node did not issue that invitation" in refusal(invitations, SECRET, OTHER, later)
 
@@ -199,6 +188,6 @@ def test_a_member_is_remembered_only_if_its_invitation_was_valid():
     invitations.note_shown(SECRET, OTHER, NOW)
     assert invitations.keys(CAME) == [OTHER]
     invitations.redeem(SECRET, KEY, NOW)
-    invitations.give(SECOND, 1, NOW + 2 * REMEMBERED_MS, NOW + 2 * REMEMBERED_MS)
+    invitations.give(SECOND, 1, NOW + 2 * module.REMEMBERED_MS, NOW + 2 * module.REMEMBERED_MS)
     assert "this node did not issue" in refusal(invitations, SECRET, KEY)
     assert invitations.keys(CAME) == Invitations(None, files.written[-1]).keys(CAME) == [OTHER, KEY]

@@ -4,6 +4,7 @@ tests/property/test_trust.py has the rules for any statements in any order.
 """
 
 from functools import partial
+from itertools import permutations
 
 import pytest
 from support.keyed import Keyed
@@ -38,10 +39,8 @@ def keyed(count):
 
 def share_all(*nodes):
     for _ in nodes:
-        for here in nodes:
-            for there in nodes:
-                if here is not there:
-                    here.hears(there)
+        for here, there in permutations(nodes, 2):
+            here.hears(there)
 
 
 def keys(*nodes):
@@ -50,6 +49,15 @@ def keys(*nodes):
 
 def hello(node):
     return node.node.hello(NOW)
+
+
+def channel_of(node):
+    """Return the channel of a node that has proved its key."""
+    return Channel(encrypted=True, key=node.key)
+
+
+def expel(node, other):
+    return finished(node.trust.expel(other.key, other.name, WALL))
 
 
 def test_invited_nodes_are_members_for_all_until_they_are_expelled():
@@ -65,12 +73,12 @@ def test_invited_nodes_are_members_for_all_until_they_are_expelled():
     for node in (a, b, c, d):
         assert node.members() == keys(a, b, c, d)
         assert all(node.why_not(other) == "" for other in (a, b, c, d))
-    assert finished(a.node.trust.expel(b.key, "n2", WALL))
+    assert expel(a, b)
     share_all(a, b, c, d)
     for node in (a, b, c, d):
         assert node.members() == keys(a, c, d), "those that it invited stay"
     assert c.why_not(b) == "n2 was expelled from this cluster by n1"
-    assert not finished(a.node.trust.expel(b.key, "n2", WALL)), "it is expelled already"
+    assert not expel(a, b), "it is expelled already"
     assert c.say("admit", b)
     share_all(a, b, c, d)
     assert a.members() == keys(a, c, d), "no statement takes that back"
@@ -89,8 +97,8 @@ def test_old_statements_are_not_examined_again_for_each_new_one(monkeypatch):
     assert examined == [last.key]
 
 
-def statement(signer, kind, about, **changes):
-    said = Statement(kind, about.key, signer.key, about.name, WALL, **changes)
+def statement(signer, kind, about, at_ms=WALL, **changes):
+    said = Statement(kind, about.key, signer.key, about.name, at_ms, **changes)
     return said._replace(signature=signer.keyring.signer.sign(said.signed))
 
 
@@ -144,13 +152,10 @@ def test_the_id_of_a_node_has_to_match_its_key():
     a, b, c = keyed(3)
     a.invites(b)
     a.invites(c)
-    words = "but its key belongs to"
-    refusal(
-        Code.KEY, words, a.node.gate.check_identity, Channel(encrypted=True, key=c.key), hello(b)
-    )
-    for channel in (Channel(encrypted=True, key=b.key), Channel()):
+    refusal(Code.KEY, "but its key belongs to", a.node.gate.check_identity, channel_of(c), hello(b))
+    for channel in (channel_of(b), Channel()):
         a.node.gate.check_identity(channel, hello(b))
-    finished(a.node.trust.expel(b.key, "n2", WALL))
+    expel(a, b)
     refusal(Code.EXPELLED, "was expelled", a.node.gate.check_identity, Channel(), hello(b))
     a.trust.pin(b.key)
     assert "expelled" in a.why_not(b)
@@ -167,8 +172,7 @@ def test_a_pinned_inviter_may_come_in_unless_its_cluster_expelled_it():
     c.say("expel", b)
     for other in (b, c):
         a.hears(other)
-    channel = Channel(encrypted=True, key=b.key)
-    link = Link(a.node, dialled="b", now=NOW, channel=channel, secret=bytes(16))
+    link = Link(a.node, dialled="b", now=NOW, channel=channel_of(b), secret=bytes(16))
     link.receive(encode(hello(b)), NOW)
     assert link.ended.code == Code.EXPELLED
     assert not a.node.links
@@ -193,7 +197,7 @@ def test_a_node_with_a_certificate_is_admitted_until_it_is_expelled():
     words = "it expired"
     refusal(Code.CERTIFICATE, words, a.node.gate.check_channel, certified(b, fault=words), b.name)
     a.invites(c)
-    assert finished(a.node.trust.expel(b.key, "n2", WALL))
+    assert expel(a, b)
     c.hears(a)
     words = "was expelled from this cluster"
     for node in (a, c):
@@ -266,8 +270,7 @@ def inviting(node, files):
 
 
 def let_in(node, other):
-    channel = Channel(encrypted=True, key=other.key)
-    finished(node.node.gate.let_in(channel, hello(other), SECRET, NOW))
+    finished(node.node.gate.let_in(channel_of(other), hello(other), SECRET, NOW))
 
 
 def test_admissions_and_expulsions_survive_a_power_cut():
@@ -285,7 +288,7 @@ def test_admissions_and_expulsions_survive_a_power_cut():
     let_in(a, b)
     assert invitations.count(WALL) == 1, "the invitation is good for another one"
     assert reborn(a, files.written[-1]).members == keys(a, b)
-    assert finished(a.node.trust.expel(b.key, "n2", WALL))
+    assert expel(a, b)
     assert reborn(a, files.written[-1]).is_expelled(b.key)
 
 
@@ -296,7 +299,7 @@ def test_a_full_disk_admits_and_expels_no_node_but_lets_members_in():
     let_in(a, b)
     refusal(Code.INVITATION, "n1 can't admit nodes: the disk is full", let_in, a, c)
     with pytest.raises(StorageError):
-        finished(a.node.trust.expel(b.key, "n2", WALL))
+        expel(a, b)
     assert a.members() == keys(a, b)
 
 
@@ -317,7 +320,7 @@ def test_an_invited_node_gets_no_answer_before_its_admission_is_on_disk():
     a, b = keyed(2)
     files = Files(later=True)
     inviting(a, files)
-    link = Link(a.node, dialled="", now=NOW, channel=Channel(encrypted=True, key=b.key))
+    link = Link(a.node, dialled="", now=NOW, channel=channel_of(b))
     link.receive(encode(Join(SECRET)) + encode(hello(b)), NOW)
     assert (link.draw(NOW), a.members()) == (b"", keys(a))
     hasty = Link(a.node, dialled="", now=NOW, channel=link.channel)
@@ -333,9 +336,7 @@ def test_an_invited_node_gets_no_answer_before_its_admission_is_on_disk():
 def test_a_statement_that_is_years_ahead_is_written_again_as_of_now():
     """Otherwise, it would be in the future again, and be taken back for ever."""
     a, b = keyed(2)
-    said = statement(a, "admit", b)
-    said = said._replace(at_ms=WALL + 3 * 366 * 86_400_000)
-    said = said._replace(signature=a.keyring.signer.sign(said.signed))
+    said = statement(a, "admit", b, WALL + 3 * 366 * 86_400_000)
     a.rows.put(said.slot, JSON, said.payload, WALL)
     a.node.accepted(a.rows)
     a.rows.become(a.rows.blank())
