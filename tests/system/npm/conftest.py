@@ -64,9 +64,6 @@ class Peer(Tail):
         self.process.stdin.flush()
         return json.loads(self.line())["answer"]
 
-    def is_alive(self):
-        return self.process.poll() is None
-
     def kill(self):
         self.__exit__()
 

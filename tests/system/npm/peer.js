@@ -38,8 +38,6 @@ const kinds = {
 const Scuttlebutt = require('scuttlebutt')
 class Append extends Scuttlebutt {
   constructor (id) { super(id); this.kept = []; this.items = {} }
-  push (item) { this.localUpdate({ push: item }) }
-  remove (name) { this.localUpdate({ remove: name }) }
   names () { return Object.keys(this.items) }
   toJSON () { return this.names().map((name) => this.items[name][0].push) }
   history (sources) { return this.kept.filter((u) => Scuttlebutt.filter(u, sources)) }
@@ -97,8 +95,6 @@ const ops = {
   emit: (...args) => { on.emit(...args) },
   put: (k, v) => { model.get('meta').set(k, v) },
   part: (part, op, ...args) => model.get(part)[op](...args) && null,
-  remove: (name) => { model.remove(name) },
-  names: () => model.names(),
   row: (id, fields) => { model.set(id, fields) },
   connect: (port) => { connect(port) },
   at: (ms) => { Date.now = () => ms },

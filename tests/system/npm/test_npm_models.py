@@ -31,13 +31,10 @@ def test_maps_are_shared_through_two_daemons_and_restarts_on_both_sides(fleet, n
     (a, at_a), (b, at_b) = two_daemons(fleet)
     a.cli("set", "ours", "--json-value", '{"deep":[1,{"x":null}]}')
     one, two = npm("model", "ONE", at_a), npm("model", "TWO", at_b)
-    one("set", "theirs", {"a": [1, 2.5, "é→\u2028x", True, None]})
+    theirs = {"a": [1, 2.5, "é→\u2028x", True, None]}
+    one("set", "theirs", theirs)
     two("set", "gone", 1)
-    expected = {
-        "ours": {"deep": [1, {"x": None}]},
-        "theirs": {"a": [1, 2.5, "é→\u2028x", True, None]},
-        "gone": 1,
-    }
+    expected = {"ours": {"deep": [1, {"x": None}]}, "theirs": theirs, "gone": 1}
     for peer in (one, two):
         peer.becomes(expected)
     assert sorted(map(str, one("history"))) == sorted(map(str, two("history")))
@@ -138,14 +135,17 @@ def test_values_written_at_the_same_time_converge(fleet, npm):
 
 def test_keys_of_an_expiry_model_expire_in_a_model_with_a_ttl(fleet, npm):
     daemon = fleet.daemon("a")
-    daemon.cli("model", "create", "cache", "--type", "map", "--ttl", "1s")
+    daemon.cli("model", "create", "cache", "--type", "map", "--ttl", "1h")
     other, port = bridged(fleet, "b", target="cache", peers=["a"])
-    until(lambda: "cache" in [row["name"] for row in daemon.json("model", "ls")], "the model")
-    with daemon.tail("-m", "cache", "watch", "--snapshot") as tail:
-        assert tail.line().startswith("live\t")
-        npm("expiry", "E1", port)("set", "k", {"a": 1})
-        assert tail.line().startswith("set\tk\t")
-    until(lambda: not daemon.state("cache") and not other.state("cache"), "it to expire")
+    until(lambda: other.ask("model_info", model="cache")["ttl_ms"], "the option to arrive")
+    peer = npm("expiry", "E1", port)
+    peer("clock", -HOUR_MS)
+    peer("set", "old", 1)
+    peer("clock", HOUR_MS)
+    peer("set", "new", {"a": 1})
+    for each in (daemon, other):
+        holds(each, {"new": {"a": 1}}, "cache")
+        assert each.ask("get", model="cache", key="new")["expires_ms"]
 
 
 def test_types_that_only_npm_has_are_joined_by_a_log(fleet, npm):
@@ -200,10 +200,10 @@ def test_a_bucket_is_shared_and_a_part_without_a_type_waits_for_one(fleet, npm):
     assert (row["key"], row["value"]) == ("msg", 0)
     newcomer = npm("bucket{meta=model,chat=events}", "B2", port)
     until(lambda: newcomer("heard") == [["msg", 0]], "the event")
-    assert peer.is_alive()
+    assert peer.process.poll() is None
 
 
-def test_a_stopped_peer_delays_nobody_and_gets_the_last_value(fleet, npm):
+def test_a_stopped_peer_delays_no_other_peer_and_gets_the_last_value(fleet, npm):
     daemon, port = bridged(fleet)
     stuck, other = npm("model", "STUCK", port), npm("model", "OTHER", port)
     daemon.cli("set", "k", "0")

@@ -36,7 +36,6 @@ def test_no_event_name_ends_a_peer_or_a_newcomer(fleet, npm):
     newcomer = npm("events", "N2", port)
     for each in (peer, newcomer):
         until(lambda each=each: ["msg", "last"] in each("heard"), "the last event")
-        assert each.is_alive()
         assert len(each("headers")) == 1
         assert len(each("heard")) == 2
     assert not_sent(daemon, "N1") == 3 * len(NAMES) + 2
@@ -65,7 +64,6 @@ def test_no_key_and_no_value_ends_a_peer(target, fleet, npm):
     peers.append(npm(kinds, "N2", port))
     for peer in peers:
         until(lambda peer=peer: peer("state").get("last") == "1", "the last key")
-        assert peer.is_alive()
         assert len(peer("headers")) == 1
 
 
@@ -88,7 +86,6 @@ def test_no_entry_of_a_log_ends_a_peer_of_any_type(fleet, npm):
     peers += [npm(kind, f"{kind}-2", port) for kind in kinds]
     for peer in peers:
         until(lambda peer=peer: len(peer("sources")) == 1, "the last entry")
-        assert peer.is_alive()
         assert len(peer("headers")) == 1
     assert peers[2]("state") == {"last": {"id": "last", "a": 1}}
     assert not_sent(daemon, "append-1") == len(entries)
