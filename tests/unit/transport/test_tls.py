@@ -51,19 +51,14 @@ async def meet(listener, dialer):
     return ends["here"], ends["there"]
 
 
-async def test_each_end_learns_the_key_of_the_other():
-    here, there = await meet(Credentials(ONE), Credentials(TWO))
+async def test_each_end_learns_the_key_of_the_other_even_if_it_was_renewed_during_a_reload():
+    renewed = Credentials(ONE)
+    adopt = renewed.adopting(None)
+    renewed.renew(TWO)
+    adopt()
+    here, there = await meet(Credentials(ONE), renewed)
     assert here == Channel(encrypted=True, key=make_seal(TWO).key)
     assert there == Channel(encrypted=True, key=make_seal(ONE).key)
-
-
-async def test_a_key_that_is_renewed_during_a_reload_is_shown():
-    credentials = Credentials(ONE)
-    adopt = credentials.adopting(None)
-    credentials.renew(TWO)
-    adopt()
-    here, _ = await meet(Credentials(ONE), credentials)
-    assert here.key == make_seal(TWO).key
 
 
 # --- bad peers -----------------------------------------------------------------------------------
