@@ -100,6 +100,16 @@ def run_sessions(seed, *, nodes, keys, budget, seconds=range(FIG2_S)):
     return course
 
 
+def test_with_a_small_budget_the_maps_hold_what_is_counted():
+    cluster = Sessions(1, 8, 4)
+    for second in range(6):
+        cluster.second(second, 2.0, 5)
+    for replica in cluster.replicas:
+        held = {int(key): int(value) for key, value in replica.model.to_json().items()}
+        books = cluster.copies.held[replica.node]
+        assert held == {key: number for key, number in enumerate(books.tolist()) if number}
+
+
 def test_without_a_limit_real_sessions_spread_exactly_what_is_counted():
     """To the digit: who meets whom, what is missing there, and for how long it was."""
     seconds, plenty = range(LIMITED_FROM_S), 1 << 20
