@@ -8,6 +8,7 @@ from scuttled.control.operation import DaemonInterface
 from scuttled.membership.membership import Verdict
 from scuttled.models.map import Map
 from scuttled.node.node import DEFAULT_MODEL, Node, NodeSettings
+from scuttled.protocol.codec import Frames
 from scuttled.protocol.link import Link
 from scuttled.protocol.session import Session
 from scuttled.replica.change import JSON, TEXT, make_change
@@ -87,6 +88,11 @@ def put(model, key, value="v", wall_ms=WALL, **more):
     return model.put(key, TEXT, value.encode(), wall_ms, **more)
 
 
+def receive(model, *records, by=2):
+    """Let a model receive records of the node number `by`, without a commit."""
+    model.receive([(source(by), list(records))], EVER)
+
+
 def saved(*models):
     """As after storage has written everything."""
     for model in models:
@@ -104,6 +110,13 @@ def values(model, wall_ms=WALL):
 
 def entries(log, start=0):
     return list(log.entries(start))
+
+
+def restore(blank, model):
+    """Load the log and the clock of `model` into `blank`, as storage does, and return that."""
+    columns = list(zip(*entries(model.log), strict=True)) or [(), (), ()]
+    blank.restore(*map(list, columns), model.clock.copy_times())
+    return blank
 
 
 def state(model):
@@ -152,14 +165,13 @@ def sync(one, two, now=NOW):
     a, b = sessions(one, two)
     while can_send(a, now) or can_send(b, now):
         for sender, receiver in ((a, b), (b, a)):
-            for delta in drain(sender, now=now):
-                receiver.receive_delta(delta, now)
+            deliver(sender, receiver, now=now)
     return a, b
 
 
 def author(number):
-    """All have the same wall clock, which stands still: only the hlc tells times apart."""
-    return Author(NodeId(bytes([number + 1]) * 8), now_ms=lambda: 1)
+    """All have the same wall clock, which stands still: only the hlc orders their writes."""
+    return Author(node_id(number + 1), now_ms=lambda: 1)
 
 
 def pull(here, there):
@@ -235,10 +247,23 @@ def default(node):
     return model
 
 
-def write(node, key, value="v", wall_ms=WALL):
-    update = put(default(node), key, value, wall_ms)
+def write(node, key, value="v", wall_ms=WALL, *, model=DEFAULT_MODEL, **more):
+    update = put(node.models[model], key, value, wall_ms, **more)
+    node.accepted(node.models[model])
+    return update
+
+
+def delete(node, key, wall_ms=WALL):
+    update = default(node).discard(key, wall_ms)
     node.accepted(default(node))
     return update
+
+
+def decoded(data):
+    """Return the messages in these frames."""
+    frames = Frames()
+    frames.trust()
+    return list(frames.feed(data))
 
 
 class Line:
