@@ -4,10 +4,10 @@ tests/simulation/test_encounters.py tries the rules at random.
 """
 
 from itertools import pairwise
+from unittest.mock import Mock
 
 from support.nodes import MemoryDisk
 from support.scenes import (
-    EVER,
     NOW,
     TICKS,
     WALL,
@@ -17,10 +17,12 @@ from support.scenes import (
     a_node,
     at,
     default,
+    delete,
     linked,
     mark_down,
     node_id,
     put,
+    receive,
     receive_row,
     record,
     row_key,
@@ -33,22 +35,20 @@ from support.scenes import (
 
 from scuttled.membership import cleanup
 from scuttled.membership.cleanup import FOLDS
-from scuttled.membership.membership import COLLECT_AGE_MS, CUT, LONG_AGO_MS, Cut, Membership
+from scuttled.membership.membership import COLLECT_AGE_MS, CUT, LONG_AGO_MS, Cut
 from scuttled.node.node import DEFAULT_MODEL
 from scuttled.protocol import codec
 from scuttled.protocol.messages import ClockMessage, Code
 from scuttled.replica.change import DELETED
-from scuttled.replica.slots import Slots
-from scuttled.replica.update import Instant, stamp, timestamp_of
+from scuttled.replica.update import Instant, stamp
 
 LATE_S = 100.0  # what was deleted at the start may be forgotten then
 
 
-def delete(node, key="gone"):
+def bury(node, key="gone"):
+    """Write a key and delete it. Returns the deletion."""
     write(node, key)
-    update = default(node).discard(key, WALL)
-    node.accepted(default(node))
-    return update
+    return delete(node, key)
 
 
 def tombstones(*nodes):
@@ -79,7 +79,7 @@ def test_all_members_forget_a_deletion_that_all_have_and_raise_the_floor():
     assert one.members.count(WALL) == 3
     assert one.members.cuts == two.members.cuts == {}
     assert not one.cleanup.is_under_way, "nothing is deleted"
-    deletion = delete(one)
+    deletion = bury(one)
     network.run(10, from_s=COLLECT_AGE_MS / 1000 - 12)
     assert tombstones(*nodes) == [1, 1, 1], "watchers may be behind"
     network.run(10, from_s=LATE_S)
@@ -92,37 +92,29 @@ def test_all_members_forget_a_deletion_that_all_have_and_raise_the_floor():
     assert all(line.up for line in network.lines.values())
 
 
-def test_deletions_that_have_to_stay_are_rarely_examined(monkeypatch):
+def test_deletions_that_have_to_stay_are_rarely_examined():
     """While a member is away, there may be millions for days."""
-    examined = []
-    look = Slots.oldest_tombstones
-
-    def oldest(model):
-        examined.append(model.name)
-        return look(model)
-
-    monkeypatch.setattr(Slots, "oldest_tombstones", oldest)
     one = a_node(1, stored=True)
+    examined = default(one).oldest_tombstones = Mock(wraps=default(one).oldest_tombstones)
     linked(one, a_node(2, stored=True)).hang_up()
     mark_down(one.members, 2)
-    delete(one)
+    bury(one)
     save(one)
     for second in range(30):
         one.tend(at(second))
-    assert examined == [], "too young"
+    assert not examined.called, "too young"
     for second in range(100, 400):
         one.tend(at(second))
-    assert len(examined) <= 6
+    assert examined.call_count <= 6
     assert tombstones(one) == [1]
 
 
 def test_a_deletion_stamped_in_the_future_does_not_hold_up_others():
     node = a_node(1)
     model = default(node)
-    deleted = [record("far", TICKS * 2, b"", DELETED), record("near", TICKS, b"", DELETED)]
-    for number, each in enumerate(deleted, 2):
-        model.receive([(source(number), [each])], EVER)
-        model.commit([(source(number), timestamp_of(each))])
+    for number, key, time in ((2, "far", TICKS * 2), (3, "near", TICKS)):
+        receive(model, record(key, time, b"", DELETED), by=number)
+        model.commit([(source(number), time)])
     node.tend(at(LATE_S))
     assert [grave.slot for grave in model.oldest_tombstones()] == [b"far"]
 
@@ -145,7 +137,7 @@ def test_a_model_whose_deletions_have_to_stay_holds_up_no_other(monkeypatch):
     monkeypatch.setattr("scuttled.membership.cleanup.TOMBSTONES_PER_CALL_MAX", 1)
     node = a_node(1)
     first, second = [node.model_to_write(name, "map") for name in "ab"]
-    first.receive([(source(2), [record("k", TICKS, b"", DELETED)])], EVER)  # no clock covers it
+    receive(first, record("k", TICKS, b"", DELETED))  # no clock covers it
     put(second, "k")
     second.discard("k", WALL)
     for at_s in range(100, 103):
@@ -158,21 +150,13 @@ def test_a_cut_has_a_bounded_number_of_sources(monkeypatch):
     network = NodeNetwork([a_node(1), a_node(2)], [(0, 1)])
     network.run(1)
     node = network.nodes[0]
-    for number in range(4):
-        writer, deletion = source(4 + number), record(f"k{number}", TICKS + number, b"", DELETED)
-        default(node).receive([(writer, [deletion])], EVER)
-        default(node).commit([(writer, TICKS + 9)])
+    for number in range(4, 8):
+        receive(default(node), record(f"k{number}", TICKS + number, b"", DELETED), by=number)
+        default(node).commit([(source(number), TICKS + 9)])
     node.accepted(default(node))
-    sizes = set()
-    publish = Membership.publish
-
-    def noted(self, key, cut, wall_ms):
-        sizes.add(len(cut.times))
-        publish(self, key, cut, wall_ms)
-
-    monkeypatch.setattr(Membership, "publish", noted)
+    publish = node.members.publish = Mock(wraps=node.members.publish)
     network.run(10, from_s=LATE_S)
-    assert sizes == {2}
+    assert {len(cut.times) for (_, cut, _), _ in publish.call_args_list} == {2}
     assert tombstones(*network.nodes) == [0, 0]
 
 
@@ -190,7 +174,7 @@ def test_a_deletion_is_stable_once_our_clock_on_disk_covers_it():
 def test_all_members_must_have_a_deletion_in_their_present_lives():
     """A member that the asker did not know would bring back what was deleted."""
     node = a_node(1)
-    deletion = delete(node)
+    deletion = bury(node)
     receive_row(node.members, row_key(2), b'{"life": 1}')
     assert tombstones_at(node, 100) == 1
     agree(node, deletion)
@@ -206,7 +190,7 @@ def test_all_members_must_have_a_deletion_in_their_present_lives():
 
 def test_a_member_that_is_forgotten_or_down_for_long_holds_up_nothing():
     node = a_node(1)
-    delete(node)
+    bury(node)
     for number in (2, 3):
         receive_row(node.members, row_key(number), by=number)
     node.tend(at(100))
@@ -225,7 +209,7 @@ def test_a_linked_peer_must_have_confirmed_a_deletion_on_its_link():
     the deletion is forgotten."""
     one, two = a_node(1), a_node(2)
     line = linked(one, two)
-    deletion = delete(one)
+    deletion = bury(one)
     line.draw(0)
     agree(one, deletion)
     session = line.links[0].exchange.sessions[DEFAULT_MODEL]
@@ -237,7 +221,7 @@ def test_a_linked_peer_must_have_confirmed_a_deletion_on_its_link():
     assert session.confirmed[deletion.source] == deletion.timestamp
     assert tombstones_at(one, 102) == 0
     line.links[0].sends = False
-    agree(one, delete(one))
+    agree(one, bury(one))
     assert tombstones_at(one, 104) == 0, "a peer that accepts no updates confirms none"
 
 
@@ -251,7 +235,7 @@ def test_nothing_is_collected_until_the_sessions_are_open():
     line.pass_on(0, 1)
     line.draw(0)
     assert waits(default(one))
-    delete(one)
+    bury(one)
     assert tombstones_at(one, 100) == 1
     line.settle()
     assert not waits(default(one))
@@ -269,7 +253,7 @@ def test_only_a_node_that_never_had_a_peer_forgets_without_a_floor():
     linked(met, a_node(2)).hang_up()
     met.members.forget(node_id(2), WALL)
     for node, floor in ((fresh, 0), (met, 1), (a_node(1, disk=disk), 1)):
-        delete(node)
+        bury(node)
         save(node)
         assert tombstones_at(node, 100) == 0
         assert len(default(node).floor) == floor
@@ -279,12 +263,12 @@ def test_a_query_about_a_state_that_was_replaced_is_dropped():
     """Possibly no member has that state. The query would never end, and hold up others."""
     one, two = a_node(1), a_node(2)
     linked(one, two).hang_up()
-    delete(one)
+    bury(one)
     for second in range(100, 104):
         one.tend(at(second))
     assert one.cleanup.is_under_way
     default(one).become(default(one).blank())
-    delete(one, "later")
+    bury(one, "later")
     network = NodeNetwork([one, two], [])
     network.now_s = 104
     network.link(0, 1)
@@ -299,9 +283,7 @@ class Cluster(NodeNetwork):
     """Nodes in a row that fold their clocks early."""
 
     def __init__(self, count=3, *, stored=False):
-        nodes = [a_node(number, stored=stored) for number in range(1, count + 1)]
-        for node in nodes:
-            node.reconfigure(node.settings._replace(fold_at=8, collect_age_ms=1000))
+        nodes = [a_node(n + 1, stored=stored, fold_at=8, collect_age_ms=1000) for n in range(count)]
         super().__init__(nodes, pairwise(range(count)))
         self.run(3)
 
@@ -311,10 +293,6 @@ class Cluster(NodeNetwork):
             node.author.live_as(node.author.life + 1)
             write(node, "k", str(node.author.life), self.now.wall_ms)
         node._announce(self.now.wall_ms)
-
-    def delete(self, node, key):
-        default(node).discard(key, self.now.wall_ms)
-        node.accepted(default(node))
 
     def sizes(self):
         return [len(default(node).clock) for node in self.nodes]
@@ -364,7 +342,7 @@ def test_a_fold_waits_for_members_and_resets_a_node_that_missed_it():
     one.members.forget(node_id(3), cluster.now.wall_ms)
     cluster.run(1)
     assert "gone" in values(default(third))
-    cluster.delete(one, "gone")
+    delete(one, "gone", cluster.now.wall_ms)
     cluster.run(10)
     cluster.live(one, 30)
     cluster.run(130)
@@ -384,7 +362,7 @@ def test_a_model_that_keeps_its_deletions_keeps_them_after_a_fold():
     one = cluster.nodes[0]
     default(one).set_options(cluster.now.wall_ms, keep_deleted=True)
     write(one, "gone", "v", cluster.now.wall_ms)
-    cluster.delete(one, "gone")
+    delete(one, "gone", cluster.now.wall_ms)
     cluster.live(one, 30)
     cluster.run(130)
     assert max(cluster.sizes()) == 3, "the first life, the last, and the fold"
@@ -435,7 +413,7 @@ def test_a_node_does_not_rejoin_at_a_member_that_is_two_folds_behind(monkeypatch
     for _ in range(2):
         for _ in range(10):
             cluster.live(one, 1)
-            cluster.delete(one, "k")
+            delete(one, "k", cluster.now.wall_ms)
             cluster.run(2)  # the deletion is forgotten, which raises the floor
         cluster.run(130)
     assert len(slow.floor) > 10

@@ -1,6 +1,6 @@
 """The failure detector: which nodes are down, and how this is published."""
 
-from support.scenes import WALL, NodeNetwork, a_node, at, mark_down, node_id
+from support.scenes import WALL, NodeNetwork, a_node, mark_down, node_id
 
 from scuttled.membership.failure_detector import REST_MS, SILENT_S
 from scuttled.membership.membership import Verdict
@@ -19,7 +19,7 @@ class Cluster(NodeNetwork):
         self.stopped.add(self.nodes[number])
         self.cut(*[wire for wire in self.lines if number in wire])
 
-    def silent(self, at_node):
+    def down(self, at_node):
         """Which nodes are down, as that node knows."""
         members = self.nodes[at_node].members
         return [number for number in range(len(self.nodes)) if members.is_down(node_id(number))]
@@ -34,15 +34,13 @@ RING = [(0, 1), (1, 2), (2, 3), (3, 0), (0, 2)]
 def test_a_death_is_published_within_seconds_by_one_row():
     cluster = Cluster(4, *RING)
     rows = cluster.nodes[0].members.model.log.end
-    last_ms = at(cluster.now_s).wall_ms
+    last_ms = cluster.now.wall_ms
     cluster.kill(3)
     cluster.run(1)
-    assert cluster.silent(0) == [], "a link may come back"
-    assert cluster.nodes[0].failure_detector.heard_ms(node_id(3)) == last_ms, (
-        "meanwhile `members` says since when"
-    )
+    assert cluster.down(0) == [], "a link may come back"
+    assert cluster.nodes[0].failure_detector.heard_ms(node_id(3)) == last_ms, "for `members`"
     cluster.run(5)
-    assert [cluster.silent(number) for number in (0, 1, 2)] == [[3]] * 3
+    assert [cluster.down(number) for number in (0, 1, 2)] == [[3]] * 3
     assert cluster.nodes[0].members.model.log.end == rows + 1
 
 
@@ -59,7 +57,7 @@ def test_a_periodic_round_finds_all_nodes_that_died_at_once(monkeypatch):
     for number in (2, 3, 4):
         cluster.kill(number)
     cluster.run(6)
-    assert cluster.silent(0) == cluster.silent(1) == [2, 3, 4]
+    assert cluster.down(0) == cluster.down(1) == [2, 3, 4]
 
 
 def test_programs_that_come_and_go_change_no_verdict_and_cause_no_queries():
@@ -74,7 +72,7 @@ def test_programs_that_come_and_go_change_no_verdict_and_cause_no_queries():
     members = cluster.nodes[0].members
     verdicts = members.verdicts
     assert members.is_down(node_id(1))
-    cluster.nodes[0].failure_detector.met(node_id(9), at(cluster.now_s).wall_ms)
+    cluster.nodes[0].failure_detector.met(node_id(9), cluster.now.wall_ms)
     assert members.verdicts == verdicts
 
 
@@ -88,13 +86,13 @@ def test_a_node_that_answers_is_not_down_after_it_lost_a_link():
     assert cluster.queries() == queries, "the end of a duplicate is no loss"
     cluster.cut((2, 3))
     cluster.run(10)
-    assert cluster.silent(2) == cluster.silent(3) == []
+    assert cluster.down(2) == cluster.down(3) == []
     mark_down(cluster.nodes[0].members, 2)
     cluster.nodes[0].accepted(cluster.nodes[0].members.model)
     cluster.run(0.25)
-    assert cluster.silent(1) == [2]
+    assert cluster.down(1) == [2]
     cluster.run(3)
-    assert [cluster.silent(number) for number in range(4)] == [[]] * 4
+    assert [cluster.down(number) for number in range(4)] == [[]] * 4
     assert cluster.nodes[0].members.verdicts[node_id(2)].since_ms == 0, "it is left alone now"
 
 
@@ -104,15 +102,15 @@ def test_a_slow_node_is_marked_down_once_a_minute_at_most():
     cluster.nodes[0].members.publish_verdicts({node_id(2): ahead}, WALL)
     cluster.kill(2)
     cluster.run(6)
-    assert cluster.silent(0) == [2]
+    assert cluster.down(0) == [2]
     cluster.stopped.clear()
     cluster.link(2, 0)
     cluster.run(2)
     cluster.kill(2)
     cluster.run(REST_MS / 1000 / 2)
-    assert cluster.silent(0) == [], "it is left alone for a minute"
+    assert cluster.down(0) == [], "it is left alone for a minute"
     cluster.run(REST_MS / 1000)
-    assert cluster.silent(0) == [2]
+    assert cluster.down(0) == [2]
 
 
 def test_a_node_that_was_cut_off_withdraws_its_verdicts_when_linked():
@@ -120,13 +118,13 @@ def test_a_node_that_was_cut_off_withdraws_its_verdicts_when_linked():
     cluster = Cluster(4, *RING)
     cluster.cut((0, 1), (3, 0), (0, 2))
     cluster.run(8)
-    assert cluster.silent(0) == [1, 2, 3]
-    assert cluster.silent(1) == [0]
+    assert cluster.down(0) == [1, 2, 3]
+    assert cluster.down(1) == [0]
     cluster.link(0, 1)
     cluster.run(0.25)
-    assert [cluster.silent(number) for number in range(4)] == [[]] * 4
+    assert [cluster.down(number) for number in range(4)] == [[]] * 4
     cluster.run(8)
-    assert [cluster.silent(number) for number in range(4)] == [[]] * 4
+    assert [cluster.down(number) for number in range(4)] == [[]] * 4
 
 
 def test_a_node_that_missed_its_own_timers_starts_the_round_again():
@@ -135,6 +133,6 @@ def test_a_node_that_missed_its_own_timers_starts_the_round_again():
     cluster.run(SILENT_S / 2 + 1)
     cluster.now_s += 30  # no node ran
     cluster.run(0.25)
-    assert cluster.silent(0) == [], "no node had the time to answer"
+    assert cluster.down(0) == [], "no node had the time to answer"
     cluster.run(SILENT_S + 2)
-    assert cluster.silent(0) == [2]
+    assert cluster.down(0) == [2]

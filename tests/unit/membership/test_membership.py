@@ -6,6 +6,7 @@ import pytest
 from support.scenes import (
     TICKS,
     WALL,
+    a_map,
     a_node,
     at,
     linked,
@@ -24,17 +25,14 @@ from scuttled.membership.membership import (
     Membership,
     NodeSettings,
 )
-from scuttled.models.map import Map
 from scuttled.replica.change import DELETED
-from scuttled.replica.hlc import Author
-from scuttled.replica.update import NodeId
 from scuttled.version import __version__
 
 ME = NodeSettings("me", "test", bytes(8))
 
 
 def some_members(number=1):
-    model = Map(MEMBERS, Author(node_id(number)))
+    model = a_map(number, MEMBERS)
     return Membership(model, model.author, ME)
 
 
@@ -166,8 +164,7 @@ def test_a_forgotten_node_that_returns_writes_its_row_again_and_reports_it():
     assert called
     one.tend(at(1.001))
     line.settle()
-    words = "other nodes had forgotten this node"
-    assert [notice for notice in one.notices.warnings if words in notice]
+    assert any("other nodes had forgotten this node" in text for text in one.notices.warnings)
     assert two.members.count(WALL) == 2
     one.notices.clear()
     one.tend(at(2))
@@ -180,7 +177,7 @@ def test_a_member_that_is_forgotten_or_down_for_long_does_not_count():
     for number in (2, 3):
         receive_row(members, row_key(number), by=number)
     members.forget(node_id(3), WALL + 1)
-    members.forget(NodeId(bytes(8)), WALL + 1)
+    members.forget(node_id(0), WALL + 1)
     assert members.count(WALL + 10**9) == 2, "it may be up"
     mark_down(members, 2)
     assert [member.node_id for member in members.others(WALL + 999)] == [node_id(2)]

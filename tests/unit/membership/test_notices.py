@@ -32,7 +32,7 @@ def test_a_bounded_number_of_messages_waits_to_be_logged():
     for number in range(NOTICES_MAX + 1):
         notices.warn(f"warning {number}")
         notices.info(f"news {number}")
-    assert len(notices.warnings) == len(notices.news) == NOTICES_MAX
+    assert len(notices.warnings) == len(notices.news) == NOTICES_MAX == 100
 
 
 def test_many_models_that_were_taken_over_are_counted():

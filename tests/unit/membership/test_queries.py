@@ -2,13 +2,11 @@
 
 from itertools import pairwise
 
-from support.scenes import TICKS, Line, a_node, at, default, linked, node_id, write
+from support.scenes import TICKS, Line, a_node, at, decoded, default, linked, node_id, source, write
 
 from scuttled.membership.queries import CLOCK_TIMES_MAX, DEFERRED_MAX, ROUTES_MAX, Inquiry
 from scuttled.node.node import DEFAULT_MODEL, MODELS_MAX
-from scuttled.protocol.codec import Frames
 from scuttled.protocol.messages import Query, Reply, Response
-from scuttled.replica.update import Source
 
 
 def settle(lines, *seconds):
@@ -73,21 +71,18 @@ def test_an_answer_has_the_clocks_that_differ_unless_they_are_too_long():
     assert answer.clocks == {DEFAULT_MODEL: default(two).clock.copy_times(), "unknown": {}}
     (answer,) = ask(line, digests={DEFAULT_MODEL: default(one).clock_hash()}).values()
     assert answer.clocks == {}
-    sources = [Source(number.to_bytes(12, "big")) for number in range(CLOCK_TIMES_MAX + 1)]
-    default(two).commit([(source, TICKS) for source in sources])
+    default(two).commit([(source(9, life), TICKS) for life in range(CLOCK_TIMES_MAX + 1)])
     (answer,) = ask(line, digests={DEFAULT_MODEL: bytes(8)}).values()
     assert answer.clocks == {DEFAULT_MODEL: None}
 
 
 def test_answers_that_share_a_message_fit_in_a_frame():
     """Also if the asker has many models that no other node knows."""
-    link = linked(a_node(1), a_node(2)).links[0]
+    link = linked().links[0]
     reply = Reply(1, {f"{number:064}": {} for number in range(MODELS_MAX)})
     for number in range(30):
         link.respond(Response(bytes(8), 1, {node_id(number): reply}))
-    frames = Frames()
-    frames.trust()
-    (*_, last) = frames.feed(link.draw(at(0)))
+    last = decoded(link.draw(at(0)))[-1]
     assert 1 < len(last.answers) < 30
 
 
@@ -113,7 +108,7 @@ def test_a_query_is_repeated_with_growing_pauses_until_it_is_answered():
 
 
 def test_late_answers_are_ignored_and_older_peers_get_no_queries():
-    line = linked(a_node(1), a_node(2))
+    line = linked()
     one, link = line.nodes[0], line.links[0]
     call = Inquiry(one.queries)
     call.pursue(at(0), ids(2))
@@ -132,7 +127,7 @@ def test_remembered_queries_are_bounded():
     one = a_node(1)
     link = linked(one, a_node(2)).links[0]
     for number in range(ROUTES_MAX + DEFERRED_MAX + 10):
-        cut = {DEFAULT_MODEL: {Source(bytes(12)): 5}}
+        cut = {DEFAULT_MODEL: {source(9): 5}}
         one.receive_message(link, Query(b"stranger", number, 1000, cut, {}), at(0))
         link.draw(at(0))
     assert len(one.queries._routes) == ROUTES_MAX

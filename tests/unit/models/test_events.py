@@ -1,15 +1,12 @@
-"""Events and listeners: each event is heard once, in the order of its source."""
+"""Events and listeners: each event is received once, in the order of its source."""
+
+from unittest.mock import Mock
 
 import pytest
-from support.scenes import EVER, node_id, pull
+from support.scenes import node_id, pull, receive
 
 from scuttled.errors import DataError, UsageError
-from scuttled.models.events import (
-    ANYBODY,
-    Events,
-    Listener,
-    read_cursor,
-)
+from scuttled.models.events import ANYBODY, Events, Listener, read_cursor
 from scuttled.replica.change import BYTES
 from scuttled.replica.hlc import Author
 from scuttled.replica.subscription import Follower
@@ -48,7 +45,7 @@ def test_an_event_waits_for_earlier_ones_of_its_source_and_for_the_disk():
     emit(there, "first", "second")
     first, second = there.history(Clock())
     for update in (second, first):
-        here.receive([(update.source, [update.record])], EVER)
+        receive(here, update.record)
         assert payloads(listener) == [], "no clock covers it yet"
     here.commit(there.clock.items())
     assert listener.has_something()
@@ -72,11 +69,9 @@ def test_events_that_wait_for_a_commit_are_not_examined_again_and_again(monkeypa
     emit(there, *range(200))
     examined = []
     is_final = Follower._is_final
-    monkeypatch.setattr(
-        Follower, "_is_final", lambda self, entry: examined.append(entry) or is_final(self, entry)
-    )
+    monkeypatch.setattr(Follower, "_is_final", lambda *args: examined.append(1) or is_final(*args))
     for update in there.history(Clock()):
-        here.receive([(update.source, [update.record])], EVER)
+        receive(here, update.record)
         assert payloads(listener) == []
     assert len(examined) < 3 * 200
     here.commit(there.clock.items())
@@ -165,44 +160,39 @@ def test_removed_and_expired_events_are_not_received():
 
 
 def test_a_callback_may_emit_and_receives_that_event_once():
-    model, heard = some_events(), []
+    model, received = some_events(), []
 
     def answer(name, payload):
-        heard.append(payload)
+        received.append(payload)
         if payload < 3:
             model.emit("n", payload + 1)
 
     listener = model.listen(answer, "n")
     model.emit("n", 1)
-    assert heard == [1, 2, 3]
+    assert received == [1, 2, 3]
     listener.close()
     model.emit("n", 1)
-    assert heard == [1, 2, 3]
+    assert received == [1, 2, 3]
 
 
-def test_a_listener_whose_first_call_fails_is_not_registered():
-    model, heard = some_events(), []
-    model.emit("n", 1)
-
-    def fail(name, payload):
-        heard.append(payload)
-        raise ZeroDivisionError
-
-    with pytest.raises(ZeroDivisionError):
+def test_a_listener_whose_first_calls_fail_gets_each_event_once_and_is_not_registered():
+    model, fail = some_events(), Mock(side_effect=map(ZeroDivisionError, range(4)))
+    emit(model, 0, 1, 2)
+    with pytest.raises(ZeroDivisionError, match="0"):
         model.listen(fail)
-    model.emit("n", 2)
-    assert heard == [1]
+    emit(model, 3)
+    assert [call.args[1] for call in fail.call_args_list] == [0, 1, 2]
 
 
 @pytest.mark.parametrize("name", ["dispose", "error", "__proto__", "update", "constructor"])
 def test_an_event_of_a_peer_reaches_only_listeners_of_its_name(name):
     here, there = some_events(1), some_events(2)
-    disposed, heard = [], []
+    disposed, received = [], []
     here.on("dispose", lambda: disposed.append(None))
-    here.listen(lambda _, payload: heard.append(payload), name)
+    here.listen(lambda _, payload: received.append(payload), name)
     there.emit(name, {"__proto__": 1})
     pull(here, there)
-    assert heard == [{"__proto__": 1}]
+    assert received == [{"__proto__": 1}]
     assert not disposed
 
 

@@ -11,7 +11,7 @@ import pytest
 from support.scenes import pull
 
 import scuttled
-from scuttled import GONE, Author, Clock, Events, Map, Scuttlebutt, Slots, Update, UpdateEvent
+from scuttled import GONE, Author, Clock, Map, Scuttlebutt, Slots, Update, UpdateEvent
 from scuttled.errors import DataError, UsageError
 from scuttled.models.registry import MODELS
 from scuttled.replica.update import NodeId
@@ -93,7 +93,7 @@ def test_expired_keys_are_neither_shown_nor_counted():
 
 
 @pytest.mark.parametrize(
-    ("key", "words"),
+    ("key", "error"),
     [
         (b"bytes", "key must be a string, not bytes"),
         *((key, "must be a string") for key in (5, None, ("a",), ["a"])),
@@ -104,14 +104,14 @@ def test_expired_keys_are_neither_shown_nor_counted():
         ("\udcff", "is not UTF-8"),
     ],
 )
-def test_an_invalid_key_is_never_found_and_cannot_be_set(key, words):
+def test_an_invalid_key_is_never_found_and_cannot_be_set(key, error):
     model = a_map(a=1)
     assert key not in model
     for read in (model.__getitem__, model.__delitem__):
         with pytest.raises(KeyError):
             read(key)
     for use in (model.get, lambda key: model.set(key, 1)):
-        with pytest.raises((UsageError, DataError), match=words):
+        with pytest.raises((UsageError, DataError), match=error):
             use(key)
     assert model == {"a": 1}
     model["x" * 4096] = 1
@@ -129,12 +129,12 @@ def test_an_update_with_an_invalid_part_changes_nothing():
 
 
 def test_deleted_is_another_value_than_null():
-    model, told = Map(), []
-    model.on("change:a/b", told.append)
+    model, seen = Map(), []
+    model.on("change:a/b", seen.append)
     model["a"] = 1
     model["a/b"] = None
     del model["a/b"]
-    assert told == [None, GONE]
+    assert seen == [None, GONE]
     assert (bool(GONE), repr(GONE)) == (False, "GONE")
     assert copy.deepcopy(pickle.loads(pickle.dumps(GONE))) is GONE  # noqa: S301
 
@@ -162,30 +162,24 @@ def test_a_callback_gets_an_event_or_its_three_parts_until_it_is_removed():
 
 
 def test_other_callbacks_run_although_one_raises():
-    model, other, told = Map(), Map(), []
+    model, other, seen = Map(), Map(), []
 
-    def fail(*event):
-        told.append(event[-1])
-        raise ZeroDivisionError(event[-1])
+    def fail(key, value):
+        seen.append(value)
+        raise ZeroDivisionError(value)
 
     model.on("change", fail)
-    model.on("change", lambda key, value: told.append(key))
+    model.on("change", lambda key, value: seen.append(key))
     for n in range(3):
         other.set(f"k{n}", n)
     with pytest.raises(ZeroDivisionError, match="0") as caught:
         pull(model, other)
-    assert told == [0, "k0", 1, "k1", 2, "k2"]
+    assert seen == [0, "k0", 1, "k1", 2, "k2"]
     assert caught.value.__notes__ == ["and 2 more that callbacks of the same model raised"]
-    events, told[:] = Events(), []
-    for n in range(3):
-        events.emit("x", n)
-    with pytest.raises(ZeroDivisionError, match="0"):
-        events.listen(fail)
-    assert told == [0, 1, 2], "each event once"
 
 
 @pytest.mark.parametrize(
-    ("event", "callback", "words"),
+    ("event", "callback", "error"),
     [
         ("updated", print, "\\(allowed: update, change"),
         (None, print, "event None"),
@@ -194,8 +188,8 @@ def test_other_callbacks_run_although_one_raises():
         ("change", "print", "must be callable, not str"),
     ],
 )
-def test_unknown_events_and_callbacks_are_refused(event, callback, words):
-    with pytest.raises(UsageError, match=words):
+def test_unknown_events_and_callbacks_are_refused(event, callback, error):
+    with pytest.raises(UsageError, match=error):
         Map().on(event, callback)
 
 
@@ -210,7 +204,7 @@ def test_a_model_has_a_short_repr_and_cannot_be_copied(kind):
 
 
 @pytest.mark.parametrize(
-    ("kind", "arguments", "words"),
+    ("kind", "arguments", "error"),
     [
         *((Map, (name,), "model name must be a string, not") for name in (b"m", 5, {"a": 1}, None)),
         (Map, ("m", "me"), "author must be an Author, not str"),
@@ -223,8 +217,8 @@ def test_a_model_has_a_short_repr_and_cannot_be_copied(kind):
         (Author, (bytes(8), 1, 0, 5), "now_ms 5 of an author: expected a function"),
     ],
 )
-def test_models_and_authors_reject_invalid_arguments(kind, arguments, words):
-    with pytest.raises(UsageError, match=words):
+def test_models_and_authors_reject_invalid_arguments(kind, arguments, error):
+    with pytest.raises(UsageError, match=error):
         kind(*arguments)
 
 
@@ -237,9 +231,9 @@ def test_all_public_names_exist_and_are_listed_and_in_the_type_stub():
         scuttled.Nothing  # noqa: B018
     assert {"Map", "replicate", "load", "save", "GONE", "__version__"} <= set(dir(scuttled))
     assert set(scuttled.__all__) == set(scuttled._MODULES)
-    room = {}
-    exec("from scuttled import *", room)  # noqa: S102
-    assert room["Map"] is Map
+    namespace = {}
+    exec("from scuttled import *", namespace)  # noqa: S102
+    assert namespace["Map"] is Map
 
 
 @pytest.mark.parametrize(

@@ -1,3 +1,5 @@
+"""Operations: methods of a data type that are called by name."""
+
 from unittest import mock
 
 import pytest
@@ -28,9 +30,8 @@ class Sample:
 
 
 def test_an_operation_has_a_name_arguments_and_a_first_line():
-    assert operations(Sample) == {
-        "greet": ("greet", ("name", "mark"), 1, "Say hello.", True, False)
-    }
+    greet = ("greet", ("name", "mark"), 1, "Say hello.", True, False)
+    assert operations(Sample) == {"greet": greet}
     known = operations(Map)
     assert [*known] == ["delete", "get", "has", "plant", "set", "size", "tree"]
     assert all(op.words for op in known.values())

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from support.scenes import EVER, node_id, pull
+from support.scenes import node_id, pull, receive, source
 
 from scuttled.errors import DataError, UsageError
 from scuttled.models.counter import TOTAL_MAX, Counter
@@ -15,7 +15,7 @@ from scuttled.models.set import ELEMENT_BYTES_MAX, Set
 from scuttled.models.value import HISTORY_MAX, Value
 from scuttled.replica.change import JSON, TEXT, make_change, parse
 from scuttled.replica.hlc import Author
-from scuttled.replica.update import Update, make_source
+from scuttled.replica.update import stamp
 from scuttled.simulation.workload import OPERATIONS
 
 
@@ -51,13 +51,15 @@ def test_each_slot_is_found_by_its_label(data_type):
         assert model.find_label(label) is None
 
 
-@pytest.mark.parametrize(("data_type", "remove"), [("set", ["x"]), ("doc", ["x"])])
-def test_what_was_removed_leaves_nothing_in_the_index(data_type, remove):
+@pytest.mark.parametrize(
+    ("data_type", "add"), [("set", ("add", ["x"])), ("doc", ("put", ["x", {"f": 1}]))]
+)
+def test_what_was_removed_leaves_nothing_in_the_index(data_type, add):
     """A set of jobs would otherwise remember each of them for ever."""
     model = make(MODELS[data_type])
-    call(model, *{"set": ("add", ["x"]), "doc": ("put", ["x", {"f": 1}])}[data_type])
-    assert call(model, "remove", remove)
-    assert not call(model, "remove", remove)
+    call(model, *add)
+    assert call(model, "remove", ["x"])
+    assert not call(model, "remove", ["x"])
     assert model._groups == {}
 
 
@@ -96,7 +98,7 @@ def test_a_value_of_null_is_none_and_stays_in_the_history():
 
 
 @pytest.mark.parametrize(
-    ("data_type", "name", "args", "words"),
+    ("data_type", "name", "args", "error"),
     [
         *(("value", "history", [n], "1 to 32") for n in (0, -1, HISTORY_MAX + 1, "3", True, 1.5)),
         *(("log", "remove", [n], "40 hexadecimal digits") for n in ("", "zz", "00", 5, None)),
@@ -114,9 +116,9 @@ def test_a_value_of_null_is_none_and_stays_in_the_history():
         ("sequence", "push", ["\ud800"], None),
     ],
 )
-def test_an_invalid_argument_is_refused_and_changes_nothing(data_type, name, args, words):
+def test_an_invalid_argument_is_refused_and_changes_nothing(data_type, name, args, error):
     model = make(MODELS[data_type])
-    with pytest.raises((UsageError, DataError), match=words):
+    with pytest.raises((UsageError, DataError), match=error):
         call(model, name, args)
     assert model.log.end == 0
 
@@ -152,10 +154,9 @@ def test_elements_and_sums_beyond_their_limits_are_refused():
 
 def test_a_counter_has_a_sum_for_each_life_and_ignores_invalid_ones():
     counter = make(Counter)
-    for n, said in enumerate([b"true", b"1.5", b"x", b'"7"', b"9" * 50]):
-        source = make_source(node_id(n + 2), 1)
-        change = make_change(b"." + source, TEXT if n else JSON, said)
-        counter.receive([(source, [Update(change, 5, source).record])], EVER)
+    for n, payload in enumerate([b"true", b"1.5", b"x", b'"7"', b"9" * 50]):
+        change = make_change(b"." + source(n + 2), TEXT if n else JSON, payload)
+        receive(counter, stamp(5) + change, by=n + 2)
     assert counter.add(2) == 2
     counter.author.live_as(2)
     assert counter.add(3) == 5
@@ -163,18 +164,18 @@ def test_a_counter_has_a_sum_for_each_life_and_ignores_invalid_ones():
 
 
 @pytest.mark.parametrize(
-    ("value", "told"),
+    ("value", "text"),
     [(b'"\\ud800"', '{"k": "\\ud800"}'), (b"1e999", '{"k": "1e999"}'), (b"NaN", '{"k": "NaN"}')],
 )
-def test_a_whole_model_is_json_whatever_a_peer_wrote_in_it(value, told):
-    model = MODELS["map"]("m", Author(node_id(1)))
+def test_a_whole_model_is_json_whatever_a_peer_wrote_in_it(value, text):
+    model = make(MODELS["map"])
     model.fill(b"k", JSON, value, 1)
-    assert model.whole() == ("json", told.encode())
+    assert model.whole() == ("json", text.encode())
 
 
 def test_editing_a_text_with_many_equal_lines_is_fast():
     """To line them up by every pair of equal lines took more than two minutes."""
-    model = MODELS["sequence"]("m", Author(node_id(1)))
+    model = make(MODELS["sequence"])
     call(model, "text", ["same\n" * 3000])
     new = ("same\n" * 5 + "other\n") * 500
     assert call(model, "text", [new]) == new
@@ -182,8 +183,8 @@ def test_editing_a_text_with_many_equal_lines_is_fast():
 
 def test_different_values_have_different_json():
     """Also a value that looks like the form of another one."""
-    told = {"value_b64": "MQ=="}
-    objects = [told, {"kind": "json", "value": "1"}, {"kind": "json", "value": told}, {"kind": "a"}]
+    form = {"value_b64": "MQ=="}
+    objects = [form, {"kind": "json", "value": "1"}, {"kind": "json", "value": form}, {"kind": "a"}]
     values = [("text", "1"), ("bytes", b"1")]
     values += [("json", json.dumps(value)) for value in (1, "1", [1], ["1"], *objects)]
     forms = {json.dumps(exact([unpack(*check_value(*value))])) for value in values}

@@ -1,7 +1,9 @@
 """Capacity: writes are rejected before the models use up the memory of all machines."""
 
+from unittest import mock
+
 import pytest
-from support.scenes import WALL, a_node, at, default, put, write
+from support.scenes import WALL, a_map, a_node, at, default, put, write
 
 from scuttled.errors import StorageError
 from scuttled.node.capacity import Capacity
@@ -33,15 +35,8 @@ def test_at_the_limit_writes_are_rejected_and_updates_of_peers_accepted():
 
 def test_a_write_measures_only_its_own_model():
     """All models are measured once a second."""
-
-    class Counted(dict):
-        looks = 0
-
-        def items(self):
-            Counted.looks += 1
-            return super().items()
-
-    capacity = Capacity(Counted({"m": default(a_node(1))}), 10**9)
+    models = mock.MagicMock(wraps={"m": a_map()})
+    capacity = Capacity(models, 10**9)
     for _ in range(100):
         capacity.check("m")
-    assert Counted.looks == 1
+    assert models.items.call_count == 1

@@ -7,15 +7,18 @@ from support.scenes import (
     NOW,
     WALL,
     Line,
+    a_map,
     a_node,
     at,
     default,
     linked,
+    node_id,
     pull,
     put,
     receive_row,
     row_key,
     save,
+    source,
     values,
     write,
 )
@@ -43,22 +46,17 @@ from scuttled.replica.hlc import Author
 from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, Rejoin, Rejoined, rejoin
 from scuttled.replica.scuttlebutt import DiscardedState
 from scuttled.replica.sources import SOURCES_MAX
-from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, make_source
+from scuttled.replica.update import TICKS_PER_MS, Instant
 from scuttled.replica.version_vector import Clock
 
 DAY = 86_400_000
 YEAR = 365 * DAY
 LIMIT = (WALL + 60_000) * TICKS_PER_MS
 ISSUED = LIMIT + ABOVE_MS * TICKS_PER_MS  # own updates are written again just above this
-ME, OTHER, SANE = NodeId(b"a" * 8), NodeId(b"b" * 8), NodeId(b"c" * 8)
 
 
-def an_author(node_id=ME, *, now=WALL):
-    return Author(node_id, now_ms=lambda: now)
-
-
-def two_models():
-    return Map("default", an_author()), Map("default", an_author(OTHER))
+def an_author_ahead():
+    return Author(node_id(1), now_ms=lambda: WALL + YEAR)
 
 
 def back(*models):
@@ -71,7 +69,7 @@ def back(*models):
 
 def test_own_writes_are_written_again_in_order_in_a_new_life():
     """Leases keep their length, and those that were over stay so."""
-    model, ahead = Map("default", an_author()), WALL + YEAR
+    model, ahead = a_map(1), WALL + YEAR
     put(model, "sane")
     put(model, "gone")
     for key, ttl_ms in (("over", 1000), ("short", 1001), ("long", YEAR)):
@@ -85,17 +83,17 @@ def test_own_writes_are_written_again_in_order_in_a_new_life():
     assert (report.life, report.unclaimed) == (2, [])
     held = list(model.history(Clock()))
     assert [slot_of(update.record).decode() for update in held] == ["sane", *issued]
-    assert {update.source for update in held[1:]} == {make_source(ME, 2)}
-    assert model.clock[make_source(ME, 1)] == held[0].timestamp, "peers need not send it again"
+    assert {update.source for update in held[1:]} == {source(1, 2)}
+    assert model.clock[source(1, 1)] == held[0].timestamp, "peers need not send it again"
     assert model.author.hlc.last == held[-1].timestamp
     assert model.find("over", WALL) is None
     ends = [model.lookup(key.encode()).expires_ms - WALL for key in issued[1:4]]
     assert ends == [1001, YEAR, 5000], "a jump back had set the last one right"
 
 
-def test_a_peer_does_not_bring_back_what_an_update_had_replaced_before_it_was_written_again():
+def test_an_update_that_is_written_again_still_outranks_what_it_had_replaced():
     """The peer leaves the old value alone, since its time will have come soon."""
-    model, theirs = two_models()
+    model, theirs = a_map(1), a_map(2)
     put(model, "k", "old", WALL + 60_000 + CATCH_UP_MS)
     pull(theirs, model)
     put(model, "k", "new", WALL + 70_000)
@@ -108,7 +106,7 @@ def test_a_peer_does_not_bring_back_what_an_update_had_replaced_before_it_was_wr
 
 
 def test_updates_of_others_are_kept_below_all_sane_ones():
-    model, theirs = two_models()
+    model, theirs = a_map(1), a_map(2)
     put(model, "mine")
     for key in ("k", "sane"):
         put(theirs, key, "ahead", WALL + YEAR)
@@ -117,14 +115,14 @@ def test_updates_of_others_are_kept_below_all_sane_ones():
     assert (report.kept_count, report.dropped_count, report.issued_count) == (2, 0, 0)
     assert report.unclaimed == ["default"]
     slot = model.lookup(b"k")
-    assert (slot.payload, slot.source) == (b"ahead", make_source(ME, 2))
+    assert (slot.payload, slot.source) == (b"ahead", source(1, 2))
     assert dict(model.clock.items()) == {slot.source: 2}
     assert model.lookup(b"mine") is not None
-    sane = Map("default", an_author(SANE))
+    sane = a_map(3)
     put(sane, "sane", "sane", WALL - YEAR)
     pull(model, sane)
     assert model.find("sane", WALL).payload == b"sane"
-    model, theirs = two_models()
+    model, theirs = a_map(1), a_map(2)
     model.drop(WALL)
     put(theirs, "k", "ahead", WALL + YEAR)
     pull(model, theirs)
@@ -134,13 +132,13 @@ def test_updates_of_others_are_kept_below_all_sane_ones():
 
 def test_only_own_deletions_are_written_again_and_no_drops():
     """A drop with the current time would delete what others have written since."""
-    model, theirs = two_models()
+    model, theirs = a_map(1), a_map(2)
     put(theirs, "k")
     theirs.discard("k", WALL + YEAR)
     pull(model, theirs)
     report = back(model)
     assert (report.issued, report.dropped_count, model.tombstones) == ([], 1, 0)
-    model = Map("default", an_author())
+    model = a_map(1)
     put(model, "before")
     model.drop(WALL + YEAR)
     put(model, "after", wall_ms=WALL + YEAR)
@@ -150,10 +148,10 @@ def test_only_own_deletions_are_written_again_and_no_drops():
 
 
 def test_a_floor_and_a_hlc_in_the_future_go_with_the_clock():
-    model = Map("default", an_author())
+    model = a_map(1)
     put(model, "k")
     model.discard("k", WALL + YEAR)
-    assert model.collect(lambda source, time: True, WALL + 2 * YEAR)
+    assert model.collect(lambda *_: True, WALL + 2 * YEAR)
     assert back(model).unclaimed == ["default"]
     assert not list(model.floor.items())
     assert not list(model.clock.items())
@@ -165,10 +163,10 @@ def test_a_floor_and_a_hlc_in_the_future_go_with_the_clock():
 
 
 def test_a_floor_that_is_sane_stays():
-    model = Map("default", an_author())
+    model = a_map(1)
     put(model, "k")
     model.discard("k", WALL)
-    assert model.collect(lambda source, time: True, WALL + DAY)
+    assert model.collect(lambda *_: True, WALL + DAY)
     floor = model.floor.copy_times()
     assert floor
     put(model, "ahead", wall_ms=WALL + YEAR)
@@ -179,22 +177,22 @@ def test_a_floor_that_is_sane_stays():
 @pytest.mark.parametrize("wrote", [True, False])
 def test_a_clock_without_room_for_another_life_is_emptied_if_needed(wrote):
     """Otherwise, what this node wrote could not be written again."""
-    model = Map("default", an_author())
-    model.commit([(make_source(OTHER, life), 1) for life in range(1, SOURCES_MAX)])
+    model = a_map(1)
+    model.commit([(source(2, life), 1) for life in range(1, SOURCES_MAX)])
     if wrote:
         put(model, "k", wall_ms=WALL + YEAR)
     else:
-        model.commit([(make_source(OTHER, SOURCES_MAX), LIMIT + 1)])
+        model.commit([(source(2, SOURCES_MAX), LIMIT + 1)])
     report = back(model)
     assert (report.issued, report.unclaimed) == ((["k"], ["default"]) if wrote else ([], []))
     assert values(model) == ({"k": "v"} if wrote else {})
 
 
 def test_rows_of_members_are_not_written_again():
-    author = an_author()
-    rows, model = Map("_members", author), Map("default", author)
+    model = a_map(1)
+    rows = Map("_members", model.author)
     put(model, "k")
-    put(rows, ME.hex(), "{}", WALL + YEAR)
+    put(rows, row_key(1), "{}", WALL + YEAR)
     log = model.log
     report = back(rows, model)
     assert (report.issued_count, report.unclaimed, rows.log.live) == (0, [], 0)
@@ -207,9 +205,9 @@ def test_rows_of_members_are_not_written_again():
     [(Counter, "add", (3, 4), 7), (Log, "append", ("one", "two"), ["one", "two"])],
 )
 def test_sums_count_once_and_entries_keep_their_order(kind, name, args, expected):
-    author = an_author(now=WALL + YEAR)
-    model, events, heard = kind("m", author), Events("events", author), []
-    events.listen(lambda name, payload: heard.append(payload))
+    author = an_author_ahead()
+    model, events, payloads = kind("m", author), Events("events", author), []
+    events.listen(lambda name, payload: payloads.append(payload))
     for now, arg in zip((WALL + YEAR, WALL), args, strict=True):
         author.now_ms = lambda now=now: now
         if now == WALL:
@@ -217,11 +215,11 @@ def test_sums_count_once_and_entries_keep_their_order(kind, name, args, expected
         getattr(model, name)(arg)
         events.emit("deploy", arg)
     assert model.to_json() == expected
-    assert heard == [*args], "each event once"
+    assert payloads == [*args], "each event once"
 
 
 def test_updates_of_types_without_slots_are_written_again_unchanged():
-    model = Longest("words", an_author(now=WALL + YEAR))
+    model = Longest("words", an_author_ahead())
     model.say("word")
     report = back(model)
     assert (report.issued, report.dropped_count, model.to_json()) == (["words"], 0, "word")
@@ -229,12 +227,12 @@ def test_updates_of_types_without_slots_are_written_again_unchanged():
 
 def test_a_later_reset_loses_no_sane_update_and_drops_what_was_kept():
     """The peer has forgotten deletions, and the clock of this node covers nothing."""
-    model, theirs = two_models()
+    model, theirs = a_map(1), a_map(2)
     put(theirs, "sane")
     put(theirs, "ahead", wall_ms=WALL + YEAR)
     pull(model, theirs)
     back(model)
-    peer, state = Map("default", an_author(SANE)), model.blank()
+    peer, state = a_map(3), model.blank()
     put(peer, "peer")
     pull(state, peer)
     report = Rejoined("default", "peer", WALL)
@@ -244,27 +242,28 @@ def test_a_later_reset_loses_no_sane_update_and_drops_what_was_kept():
     assert not model.unclaimed
 
 
-def both_ahead():
-    """Two models with the same updates, after both have taken back what they wrote in the future.
+def replaced_states(model):
+    """Take back the future of a model, and return what its node keeps of the old state."""
+    states = ReplacedStates()
+    _, *result = take_back([model], model.author, WALL, LIMIT)
+    states.note_taken_back(*result)
+    return states
 
-    Returns the models and the states that they have replaced.
-    """
-    models = one, two = two_models()
+
+def both_ahead():
+    """Return two equal models that have taken back their future, and their replaced states."""
+    models = one, two = a_map(1), a_map(2)
     put(one, "forgotten")
     one.discard("forgotten", WALL)
     put(one, "sane")
     pull(two, one)
     for model in models:
-        assert model.collect(lambda source, time: True, WALL + DAY)
+        assert model.collect(lambda *_: True, WALL + DAY)
     put(one, "one", wall_ms=WALL + YEAR)
     put(two, "two", wall_ms=WALL + YEAR)
     pull(one, two)
     pull(two, one)
-    replaced = [ReplacedStates() for _ in models]
-    for model, states in zip(models, replaced, strict=True):
-        _, *result = take_back([model], model.author, WALL, LIMIT)
-        states.note_taken_back(*result)
-    return models, replaced
+    return models, [replaced_states(model) for model in models]
 
 
 def test_a_clock_is_taken_back_once_others_have_written_their_updates_again():
@@ -286,7 +285,7 @@ def test_a_clock_is_taken_back_once_others_have_written_their_updates_again():
 def test_an_old_value_in_the_place_of_a_removed_update_brings_no_clock_back():
     """Another peer may hold a newer one, which the clock would cover."""
     (one, _), (states, _) = both_ahead()
-    old = Map("default", an_author(SANE))
+    old = a_map(3)
     put(old, "two", "old", wall_ms=WALL - DAY)
     pull(one, old)
     assert values(one)["two"] == "old"
@@ -306,13 +305,11 @@ def test_a_clock_is_not_taken_back_after_a_reset_or_without_room(monkeypatch):
 
 def test_many_removed_updates_are_checked_in_parts(monkeypatch):
     monkeypatch.setattr(clock_repair, "CHECKED_PER_CALL", 2)
-    one, two = two_models()
+    one, two = a_map(1), a_map(2)
     for key in "abcd":
         put(two, key, wall_ms=WALL + YEAR)
     pull(one, two)
-    states = ReplacedStates()
-    _, *result = take_back([one], one.author, WALL, LIMIT)
-    states.note_taken_back(*result)
+    states = replaced_states(one)
     for key in "abcd":
         put(one, key)
     assert [states.regain_clocks() for _ in range(3)] == [[], [one], []]
@@ -320,7 +317,7 @@ def test_many_removed_updates_are_checked_in_parts(monkeypatch):
 
 def test_an_update_that_is_too_large_by_now_is_left_out(monkeypatch):
     """An older version has accepted it."""
-    model = Map("default", an_author())
+    model = a_map(1)
     put(model, "large", "x" * 1000, WALL + YEAR)
     monkeypatch.setattr("scuttled.node.clock_repair.CHANGE_BYTES_MAX", 1000)
     report = back(model)
@@ -335,7 +332,7 @@ def test_the_report_names_a_bounded_number_of_keys():
         assert (len(report.issued), report.issued_count) == (most, KEYS_MAX + 1)
 
 
-def test_the_report_says_what_was_done():
+def test_the_summary_of_a_report_names_all_its_counts():
     report = TakenBack(WALL, YEAR, 2, ["k"], 1, 2, 3, ["default"])
     parts = ("365d", "life 2", "1 own updates (k)", "kept 2", "3 deletions", "all of default")
     assert [part for part in parts if part not in report.summary] == []
@@ -364,13 +361,11 @@ def tend(line, *nows):
 
 
 def test_a_future_is_held_back_and_taken_back_once_a_peers_clock_agrees():
-    one = ahead()
-    line = linked(one, a_node(2))
-    two = line.nodes[1]
+    one, two = ahead(), a_node(2)
+    line = linked(one, two)
     assert line.up
-    assert not any(
-        session.open for link in line.links for session in link.exchange.sessions.values()
-    )
+    sessions = [session for link in line.links for session in link.exchange.sessions.values()]
+    assert not any(session.open for session in sessions)
     write(one, "k", "later")
     assert values(default(one)) == {"k": "later"}
     assert values(default(two)) == {}
@@ -378,9 +373,8 @@ def test_a_future_is_held_back_and_taken_back_once_a_peers_clock_agrees():
     assert not holders.enough(WALL)
     late = holders.too_late(WALL)
     assert isinstance(late, TimedOut)
-    assert (
-        "the others can't receive it yet: writes of this node are stamped 1d ahead" in late.message
-    )
+    reason = "the others can't receive it yet: writes of this node are stamped 1d ahead"
+    assert reason in late.message
     assert "timedatectl" in late.hint
     tend(line, NOW, AGREED)
     assert [report.issued for report in one.replaced.taken_back] == [["k"]]
@@ -388,8 +382,7 @@ def test_a_future_is_held_back_and_taken_back_once_a_peers_clock_agrees():
     assert not values(default(two))
     one.tend(ACCEPTED)
     assert not one.holds_back
-    line = Line(one, two)
-    line.settle(ACCEPTED)
+    line = linked(one, two, ACCEPTED)
     assert values(default(two)) == {"k": "later"}
     assert default(one).clock == default(two).clock
     tend(line, at(SETTLE_S + 6))
@@ -419,7 +412,7 @@ def test_if_all_nodes_were_ahead_their_clocks_still_cover_what_was_written_befor
     line = linked(one, two)
     if has_floor:
         for node in nodes:
-            assert default(node).collect(lambda source, time: True, WALL + DAY)
+            assert default(node).collect(lambda *_: True, WALL + DAY)
     before = default(one).clock.copy_times()
     for node in nodes:
         write(node, node.settings.name, wall_ms=WALL + DAY)
@@ -462,7 +455,7 @@ def test_nothing_is_taken_back_while_the_peers_clock_differs(off_ms):
 
 def test_a_future_is_taken_back_on_disk_as_a_whole_or_not_at_all():
     """A node is ahead again only if it was killed before the transaction (I5)."""
-    disk = MemoryDisk(a_node(1).author.node_id)
+    disk = MemoryDisk(node_id(1))
     one = ahead(disk=disk)
     Line(one, a_node(2)).pass_on(0, 1, 0, 1)  # HELLO and the first messages: nothing is saved
     one.tend(NOW)

@@ -1,7 +1,7 @@
 """The consistency check: comparing models with those of peers, and repairing them."""
 
 import pytest
-from support.scenes import NOW, WALL, Line, a_node, default, linked, node_id, save, write
+from support.scenes import NOW, WALL, Line, a_node, default, linked, node_id, write
 
 from scuttled.node.consistency import BUCKETS_ASKED_MAX, JOBS_MAX, ROWS_BYTES_MAX, Repair
 from scuttled.protocol import codec
@@ -68,7 +68,6 @@ def test_a_check_names_only_the_keys_that_differ_or_are_missing():
     finding = checked(line)
     assert (finding.state, finding.keys, finding.more) == ("differs", ["k3", "k5", "k7"], False)
     assert node_id(2) in one.links
-    save(one)
     assert line.links[0].draw(NOW) == b""
 
 

@@ -76,8 +76,7 @@ def test_updates_of_a_peer_and_expired_keys_wake_watchers_too():
     woken = []
     one, two = a_node(1), a_node(2, stored=True)
     line = linked(one, two)
-    default(one).put("k", TEXT, b"v", WALL, ttl_ms=100)
-    one.accepted(default(one))
+    write(one, "k", ttl_ms=100)
     two.watchers.add(lambda: woken.append("watcher"))
     two.durability.storage.add(lambda: woken.append("storage"))
     line.pass_on(0)
@@ -169,17 +168,13 @@ def test_a_node_keeps_its_first_link_to_a_peer_until_that_is_restarted():
 def test_refused_updates_of_the_future_are_counted_and_reported_by_name():
     one, two = a_node(1), a_node(2)
     line = linked(one, two)
-    default(one).put("k", TEXT, b"v", WALL + 90_000)
-    one.accepted(default(one))
+    write(one, "k", wall_ms=WALL + 90_000)
     line.settle()
     assert two.future == 1
     assert two.notices.warnings == [
         "1 updates of n1 in default are stamped 1m 30s ahead of this node's clock (allowed: 1m) "
         "and are applied later"
     ]
-    for _ in range(1000):
-        two.notices.warn("words")
-    assert len(two.notices.warnings) == 100
 
 
 def test_subscribers_are_called_in_order_until_they_are_closed():

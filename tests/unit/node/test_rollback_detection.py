@@ -7,7 +7,6 @@ import pytest
 from support.nodes import MemoryDisk
 from support.own_types import Longest
 from support.scenes import (
-    EVER,
     WALL,
     Line,
     a_node,
@@ -17,6 +16,7 @@ from support.scenes import (
     linked,
     node_id,
     put,
+    receive,
     record,
     save,
     source,
@@ -31,7 +31,7 @@ from scuttled.node.timekeeping import JUMP_MS
 from scuttled.replica.change import slot_of
 from scuttled.replica.hlc import LIFE_MAX, Author
 from scuttled.replica.sources import SOURCES_MAX
-from scuttled.replica.update import TICKS_PER_MS, Instant, make_source, timestamp_of
+from scuttled.replica.update import TICKS_PER_MS, Instant, timestamp_of
 
 
 class Site:
@@ -42,9 +42,8 @@ class Site:
         self.now = at(1.0)
         self.nodes = [self.begun(0), self.begun(1)]
 
-    def begun(self, at_):
-        disk = self.disks[at_]
-        return a_node(at_ + 1, disk=disk, wall_ms=self.now.wall_ms, incarnation=bytes([at_]) * 8)
+    def begun(self, index):
+        return a_node(index + 1, disk=self.disks[index], wall_ms=self.now.wall_ms)
 
     def pass_time(self, seconds):
         self.now = Instant(self.now.mono_s + seconds, self.now.wall_ms + int(seconds * 1000))
@@ -54,9 +53,7 @@ class Site:
             save(node, disk)
 
     def write(self, key, value="v", model="default"):
-        node = self.nodes[0]
-        put(node.models[model], key, value, self.now.wall_ms)
-        node.accepted(node.models[model])
+        write(self.nodes[0], key, value, self.now.wall_ms, model=model)
         self.save()
 
     def meet(self):
@@ -66,8 +63,7 @@ class Site:
             for _ in range(50):
                 for end in (0, 1):
                     self.save()
-                    line.draw(end, self.now)
-                    line.deliver(end, self.now)
+                    line.pass_on(end, now=self.now)
             is_whole = line.up
             line.hang_up()
             self.save()
@@ -91,30 +87,13 @@ def with_a_snapshot():
     return site, snapshot
 
 
-@pytest.mark.parametrize("writes_first", [True, False])
-def test_writes_since_the_snapshot_are_recovered_from_a_peer(writes_first):
-    site, snapshot = with_a_snapshot()
-    site.meet()
-    site.pass_time(60)
-    site.set_back(snapshot)
-    if writes_first:  # then its clock covers what it has lost
-        site.write("after")
-    site.meet()
-    one, two = site.nodes
-    assert default(one).find("since", site.now.wall_ms) is not None
-    assert state(default(one)) == state(default(two))
-    assert all(default(two).clock.covers(u.source, u.timestamp) for u in state(default(two))[0])
-    assert (default(one).find("after", site.now.wall_ms) is not None) == writes_first
-    assert (one.author.life, two.members.known[node_id(1)].life) == (2, 2)
-    assert "a peer has newer updates" in one.notices.warnings[0]
-
-
-@pytest.mark.parametrize("written", [("default",), ("other",), ("default", "other")])
-def test_all_models_recover_if_a_peer_knows_more_of_one(written):
-    """Later writes to one model hide from its clock what it has lost."""
+@pytest.mark.parametrize("written", [(), ("default",), ("other",), ("default", "other")])
+def test_writes_since_the_snapshot_are_recovered_from_a_peer(written):
+    """A write before they meet hides from the clock of its model what that has lost."""
     site = Site()
     for node in site.nodes:
         node.create("other", "map")
+    site.write("before")
     site.meet()
     snapshot = copy.deepcopy(site.disks[0])
     site.pass_time(60)
@@ -126,11 +105,14 @@ def test_all_models_recover_if_a_peer_knows_more_of_one(written):
     for model in written:
         site.write("after", model=model)
     site.meet()
-    one, two = (node.models for node in site.nodes)
-    for model in ("default", "other"):
-        held = values(one[model], site.now.wall_ms)
-        assert held == values(two[model], site.now.wall_ms)
-        assert held.keys() == {"since", *["after"] * (model in written)}
+    one, two = site.nodes
+    for name, before in (("default", ["before"]), ("other", [])):
+        ours, theirs = one.models[name], two.models[name]
+        assert values(ours).keys() == {*before, "since", *["after"] * (name in written)}
+        assert state(ours) == state(theirs)
+        assert not list(theirs.history(theirs.clock)), "the clock covers all updates"
+    assert (one.author.life, two.members.known[node_id(1)].life) == (2, 2)
+    assert "a peer has newer updates" in one.notices.warnings[0]
 
 
 def test_a_write_after_the_reset_outranks_lost_ones_although_the_clock_was_reset_too():
@@ -150,21 +132,21 @@ def test_only_what_this_run_has_written_to_slots_is_written_again():
     author = Author(node_id(1), now_ms=lambda: WALL + 1000)
     names = ("kept", "idle", "full", "dropped", "_rows")
     kept, idle, full, dropped, rows = (Map(name, author) for name in names)
-    words = Longest("words", author)
+    longest = Longest("longest", author)
     for model in (kept, idle, full):
         put(model, "before")
-    models = (kept, idle, full, dropped, rows, words)
+    models = (kept, idle, full, dropped, rows, longest)
     past = RollbackDetection({model.name: model for model in models}, author)
     past.begin(WALL + 1000)
     lost = (WALL + 500) * TICKS_PER_MS
-    kept.receive([(author.source, [record("lost", lost)])], EVER)
+    receive(kept, record("lost", lost), by=1)
     for model in (kept, full, rows):
         put(model, "new", wall_ms=WALL + 1000)
     full.clock.merge([(source(2, life), 1) for life in range(1, SOURCES_MAX)])
     dropped.drop(WALL + 1000)
-    words.say("WORD")
+    longest.say("WORD")
     changed = past.give_up({author.source: lost}, WALL + 2000, lost)
-    assert changed == [kept, full, dropped, rows, words]
+    assert changed == [kept, full, dropped, rows, longest]
     again = [(m, slot_of(r)) for m in changed for _, r, by in entries(m.log) if by == author.source]
     assert again == [(kept, b"new")]
     assert past.had(kept) == 0, "of its new life"
@@ -203,14 +185,14 @@ def test_the_clock_is_lowered_if_a_peer_knows_more_and_links_stay_up():
 
 
 @pytest.mark.parametrize(
-    ("heard", "life"),
+    ("known_life", "life"),
     [(7, 8), (HEARD_MAX - 1, HEARD_MAX), (HEARD_MAX, 2), (LIFE_MAX, 2)],
 )
-def test_the_next_life_is_above_those_that_a_peer_knows(heard, life):
+def test_the_next_life_is_above_those_that_a_peer_knows(known_life, life):
     """Except if too few lives would be left."""
     assert LIFE_MAX - HEARD_MAX == 1 << 28
     node = a_node(1)
-    known = {node.author.source: node.author.hlc.last + 1, make_source(node_id(1), heard): 1}
+    known = {node.author.source: node.author.hlc.last + 1, source(1, known_life): 1}
     node.peer_clock(default(node), known, at(1.0))
     assert node.author.life == life
 
@@ -235,7 +217,7 @@ def test_a_node_that_is_reset_often_converges_with_its_peer(seed):
             case 3:
                 site.meet()
             case 4:
-                site.meet()  # see the opening of own_past: what was written alone is not told apart
+                site.meet()  # rollback_detection explains why a run has to meet a peer
                 snapshots.append(copy.deepcopy(site.disks[0]))
             case 5:
                 site.meet()
@@ -261,8 +243,7 @@ def test_the_clock_on_disk_covers_every_own_update_that_links_have_seen(seed):
                 write(node, key)
             else:
                 theirs.author.hlc.observe(node.author.hlc.last)
-                update = write(theirs, key)
-                model.receive([(update.source, [update.record])], EVER)
+                receive(model, write(theirs, key).record)
                 node.accepted(model, urgent=False)
         journal = rng.random() < 0.8
         while (batch := disk.take(node, journal=journal)) is not None:

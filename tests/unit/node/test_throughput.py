@@ -63,8 +63,7 @@ class SlowLink:
             passed = min(int(credit), len(self.line.under_way[0]))
             credit -= passed
             self.line.deliver(0, now, most=passed)
-            self.line.draw(1, now)
-            self.line.deliver(1, now)
+            self.line.pass_on(1, now=now)
             for meter in self.meters:
                 meter.turn(now)
 

@@ -3,7 +3,7 @@
 from math import inf
 
 import pytest
-from support.scenes import Line, a_map, a_node, linked, pull
+from support.scenes import SKEW_MS, WALL, Line, a_map, a_node, linked, pull, put
 
 from scuttled.node.timekeeping import (
     DOUBT_S,
@@ -15,12 +15,10 @@ from scuttled.node.timekeeping import (
     keep_ended,
     renew_leases,
 )
-from scuttled.replica.change import TEXT
 from scuttled.replica.update import Instant
 
-WALL = 1_700_000_000_000
-YEAR = 365 * 86_400_000
-MAX_SKEW = 60_000
+HOUR = 3_600_000
+YEAR = 365 * 24 * HOUR
 NO_LINKS = []
 
 
@@ -30,13 +28,13 @@ def at(seconds, wall_ms=WALL):
 
 def ahead(agree=0, differ=0, wall_ms=WALL):
     """Return the Timekeeping of a node with updates a year ahead, and with that many peers."""
-    time = Timekeeping(MAX_SKEW)
+    time = Timekeeping(SKEW_MS)
     time.measure(wall_ms + YEAR, wall_ms)
-    hear(time, agree, differ)
+    note_clocks(time, agree, differ)
     return time
 
 
-def hear(time, agree, differ, at_s=0.0):
+def note_clocks(time, agree, differ, at_s=0.0):
     for number in range(agree):
         time.note_clock(b"a%d" % number, f"a{number}", 10, at_s)
     for number in range(differ):
@@ -65,18 +63,18 @@ def test_clocks_measured_before_a_jump_do_not_count():
     """A clock that runs a little fast, or a machine that was asleep, causes no jump."""
     time = ahead()
     time.look(at(0), 0.0)
-    hear(time, 3, 0)
+    note_clocks(time, 3, 0)
     assert time.look(at(1, WALL - YEAR), 1.0) == -YEAR
-    hear(time, 3, 0, at_s=0.5)  # measured before
+    note_clocks(time, 3, 0, at_s=0.5)  # measured before
     assert may_take_back(time, 1, DOUBT_S + 1) == [False, False]
-    time = Timekeeping(MAX_SKEW)
+    time = Timekeeping(SKEW_MS)
     for second in range(100):
         assert time.look(Instant(second / 10, WALL + second * 1010), float(second)) == 0
     assert time.look(Instant(10, WALL + 3_600_000 + 100 * 1010), 3700.0) == 0
 
 
 def test_clocks_of_linked_peers_are_measured_again_after_a_jump():
-    time, line = Timekeeping(MAX_SKEW), linked()
+    time, line = Timekeeping(SKEW_MS), linked()
     time.look(at(0), 0.0)
     time.look(at(2, WALL + YEAR), 2.0)
     time.note_links(line.links[:1], at(2))
@@ -91,26 +89,26 @@ def test_clocks_that_were_measured_long_ago_do_not_count():
     may_take_back(time, 0)
     time.note_links(NO_LINKS, at(HEARD_S + 1))
     assert may_take_back(time, HEARD_S + 1) == [False]
-    time = Timekeeping(MAX_SKEW)
-    hear(time, 0, 1)
+    time = Timekeeping(SKEW_MS)
+    note_clocks(time, 0, 1)
     time.note_links(NO_LINKS, at(HEARD_S - 1))
     assert time.outlier
     time.note_links(NO_LINKS, at(HEARD_S + 1))
     assert not time.outlier
-    hear(time, 1, 2 * HEARD_MAX)
+    note_clocks(time, 1, 2 * HEARD_MAX)
     assert len(time._heard) == HEARD_MAX, "those of strangers are bounded"
-    hear(time, 1, 0, at_s=1.0)
+    note_clocks(time, 1, 0, at_s=1.0)
     assert len(time._agree()) == 1, "and drop no known one"
 
 
 def test_peers_whose_clocks_differ_are_named_with_the_distance():
-    time = Timekeeping(MAX_SKEW)
+    time = Timekeeping(SKEW_MS)
     assert time.outlier == ""
-    hear(time, 0, 2)
+    note_clocks(time, 0, 2)
     assert time.outlier == "the wall clock of this machine is 365d behind that of d0, d1"
-    hear(time, 2, 0)
+    note_clocks(time, 2, 0)
     assert time.outlier == "", "as many agree: the others are wrong"
-    time = Timekeeping(MAX_SKEW)
+    time = Timekeeping(SKEW_MS)
     time.note_clock("db1:7960", "db1:7960", inf, 0.0)  # an older peer, without its time
     assert time.outlier == "the wall clock of this machine differs too much from that of db1:7960"
     time.note_clock(b"x", "db1", -YEAR, 0.0)  # the same one, when it dialled us
@@ -121,17 +119,17 @@ def test_a_node_reports_its_future_and_what_it_waits_for():
     time = ahead()
     assert "stamped 365d ahead" in time.future
     assert "once a peer with a matching clock is linked" in time.future
-    hear(time, 1, 0)
+    note_clocks(time, 1, 0)
     may_take_back(time, 0)
     assert "they are being restamped: the clock matches a0" in time.future
-    hear(time, 0, 5)
+    note_clocks(time, 0, 5)
     assert "once most peers' clocks agree" in time.future
     assert time.trouble == time.future
 
 
 def leased(at_ms, ttl_ms=60_000):
     model = a_map()
-    model.put("k", TEXT, b"x", at_ms, ttl_ms=ttl_ms)
+    put(model, "k", wall_ms=at_ms, ttl_ms=ttl_ms)
     return model
 
 
@@ -159,9 +157,6 @@ def test_ended_and_endless_leases_and_those_of_other_nodes_are_not_renewed():
     model = a_map(2)
     pull(model, leased(WALL))
     assert renew_leases(model, 0, YEAR, WALL + YEAR) == 0
-
-
-HOUR = 3_600_000
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ from scuttled.protocol.messages import (
     Reset,
     Response,
     Tell,
-)  # fmt: skip
+)
 from scuttled.replica.update import RECORD_BYTES_MAX, TIMESTAMP_MAX, NodeId
 
 S, ID = source(1), NodeId(b"12345678")
@@ -109,7 +109,7 @@ HELLO, CLOCK, DELTA = MESSAGES[0], MESSAGES[1], MESSAGES[3]
 
 
 @pytest.mark.parametrize(
-    ("fields", "words"),
+    ("fields", "error"),
     [
         *((odd, r"not a message: \[type, ...\]") for odd in (None, [], {}, ["1"], [True])),
         ([0], "unknown message type 0"),
@@ -152,8 +152,8 @@ HELLO, CLOCK, DELTA = MESSAGES[0], MESSAGES[1], MESSAGES[3]
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_an_invalid_message_is_rejected_with_what_is_wrong(fields, words):
-    with pytest.raises(RemoteProtocolError, match=words):
+def test_an_invalid_message_is_rejected_with_what_is_wrong(fields, error):
+    with pytest.raises(RemoteProtocolError, match=error):
         codec.decode(frame(fields))
 
 
@@ -171,8 +171,8 @@ DEEP = b"\x91" * 1015 + b"\xc0"
     ids="empty reserved deep long cut map-as-key no-utf-8 nested ping bye".split(),
 )  # fmt: skip
 def test_bytes_that_are_not_msgpack_or_nested_too_deep_are_rejected(body):
-    words = r"nested too deep|\[{20}" if DEEP in body else "not msgpack"
-    with pytest.raises(RemoteProtocolError, match=words) as caught:
+    error = r"nested too deep|\[{20}" if DEEP in body else "not msgpack"
+    with pytest.raises(RemoteProtocolError, match=error) as caught:
         codec.decode(body)
     assert len(caught.value.message) < 200
 
@@ -198,15 +198,15 @@ def test_a_frame_over_the_maximum_is_rejected_before_its_body_arrives():
 
 
 @pytest.mark.parametrize(
-    ("data", "words"),
+    ("data", "error"),
     [
         (b"GET / HTTP/1.1\r\n", "this is HTTP"),
         (b"POST / HTTP/1.1\r\n", "this is HTTP"),
         (b"\x16\x03\x01\x02\x00\x01\x00", "this is TLS"),
     ],
 )
-def test_other_protocols_are_recognised(data, words):
-    with pytest.raises(RemoteProtocolError, match=words):
+def test_other_protocols_are_recognised(data, error):
+    with pytest.raises(RemoteProtocolError, match=error):
         list(Frames().feed(data))
 
 

@@ -1,5 +1,4 @@
-"""Flow control: the law of one rate, what comes of it among many nodes, and bottlenecks that nodes
-report to each other.
+"""Flow control: the law of one rate, its effect on many nodes, and reports of bottlenecks.
 
 What is sent is in tests/conversations.
 """
@@ -45,7 +44,7 @@ def rounds(flow, count, *, over=False):
         (Rates(3, inf), Rates(9, 5), (inf, 5)),  # one has no limit: nothing is exchanged
     ],
 )
-def test_an_exchange_gives_what_the_paper_says(mine, theirs, expected):
+def test_an_exchange_divides_the_rates_as_in_the_paper(mine, theirs, expected):
     one, two = (Flow(each.allowed, wanted=each.wanted) for each in (mine, theirs))
     one.meet(mine, theirs)
     two.meet(theirs, mine)
@@ -110,17 +109,16 @@ rates = st.builds(Rates, some | st.just(inf), some)
 def test_exchanges_that_cross_each_other_keep_the_sum(start, data):
     flows = [Flow(r.allowed, wanted=r.wanted) for r in start]
     pairs = st.tuples(*[st.integers(0, len(flows) - 1)] * 2).filter(lambda p: p[0] != p[1])
-    answered = st.booleans()
     under_way = []
     for _ in range(data.draw(st.integers(1, 30))):
-        if data.draw(answered) and under_way:
+        if data.draw(st.booleans()) and under_way:
             flow, mine, theirs = under_way.pop(data.draw(st.integers(0, len(under_way) - 1)))
             flow.meet(mine, theirs)
         else:
             a, b = (flows[i] for i in data.draw(pairs))
-            told, said = a.rates, b.rates
-            b.meet(said, told)  # the answer tells b's rates of before
-            under_way.append((a, told, said))
+            ping, pong = a.rates, b.rates
+            b.meet(pong, ping)  # the answer has the rates that b had before
+            under_way.append((a, ping, pong))
     for flow, mine, theirs in under_way:
         flow.meet(mine, theirs)
     total = sum(r.allowed for r in start)
@@ -144,7 +142,7 @@ def settle(flows, capacity_per_s, rng, rounds):
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
-def test_the_sum_comes_to_what_can_be_carried_and_halves_with_it(seed):
+def test_the_sum_of_all_rates_follows_the_capacity(seed):
     """tests/unit/paper has the same by the laws of the paper."""
     rng, capacity_per_s = random.Random(seed), 20_000
     flows = [Flow(wanted=5_000) for _ in range(64)]

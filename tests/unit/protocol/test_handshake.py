@@ -1,7 +1,9 @@
+"""Which HELLO is accepted, which of two links stays, and which of two nodes resets."""
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.scenes import examples, node_id, source
+from support.scenes import NOW, WALL, a_node, examples, source
 
 from scuttled.protocol.handshake import (
     SKEWED,
@@ -11,9 +13,10 @@ from scuttled.protocol.handshake import (
     replaced,
     who_resets,
 )
-from scuttled.protocol.messages import ClockMessage, Code, Hello
+from scuttled.protocol.messages import ClockMessage, Code
 
 A, B = source(1), source(2)
+MINE, THEIRS = a_node(1).hello(NOW), a_node(2).hello(NOW)
 
 
 def clock(times, floor=None, members=1, size=0):
@@ -54,7 +57,6 @@ def test_of_two_nodes_below_each_others_floor_the_smaller_resets():
     """It has fewer members, then fewer updates, then the lesser floor, by time and by source."""
     for one, two in (((2, 900), (3, 100)), ((2, 100), (2, 900))):
         assert resets(clock({A: 9}, {A: 5}, *one), clock({B: 1}, {B: 1}, *two)) == "one"
-        assert resets(clock({B: 1}, {B: 1}, *two), clock({A: 9}, {A: 5}, *one)) == "two"
     assert resets(clock({A: 9}, {A: 5}), clock({B: 9}, {B: 6})) == "one"
     more = clock({B: 9, A: 1}, {B: 5, A: 1})
     assert resets(clock({source(3): 9}, {source(3): 5}), more) == "two"
@@ -79,21 +81,35 @@ def test_both_ends_agree_and_only_a_node_below_a_floor_resets(one, two):
     assert (who is None) == (not any(below))
     if who is not None:
         assert below[0 if who == "one" else 1]
-    assert resets(one, one._replace(floor=one.floor)) is None
+    assert resets(one, one) is None
 
 
-def test_a_node_that_a_peer_refuses_for_its_clock_refuses_too_even_if_it_was_set_since():
-    """Else that HELLO would seem to be the answer of an inviter that has admitted the node."""
-    mine = Hello(1, 1, "c", node_id(1), b"mine....", "n1", "", "0.1", 9, (), 5)
-    theirs = mine._replace(node_id=node_id(2), name="n2")
-    check_hello(mine, theirs, 60_000)
-    with pytest.raises(Refusal) as caught:
-        check_hello(mine, theirs._replace(features=(SKEWED,)), 60_000)
-    assert caught.value.reason == Code.SKEW
+@pytest.mark.parametrize(
+    ("theirs", "code", "error"),
+    [
+        (THEIRS._replace(cluster="x"), Code.CLUSTER, "'x' and 'test' are different clusters"),
+        (THEIRS._replace(oldest=2, newest=3), Code.VERSION, "n2 speaks 2 to 3, n1 1 to 1"),
+        (THEIRS._replace(oldest=0, newest=0), Code.VERSION, "no common protocol"),
+        (MINE, Code.SELF, "that address is this node"),
+        (MINE._replace(incarnation=b"another!"), Code.TWIN, "a state directory copied"),
+        (THEIRS._replace(wall_ms=WALL + 60_001), Code.SKEW, "n2 is 60.0 s ahead of that of n1"),
+        (THEIRS._replace(wall_ms=WALL - 61_000), Code.SKEW, "61.0 s behind that of n1"),
+        # The peer refuses our clock, which was set since. Its HELLO must not pass for an admission.
+        (THEIRS._replace(features=(SKEWED,)), Code.SKEW, "the clock of n2"),
+    ],
+    ids=["cluster", "newer", "older", "self", "twin", "ahead", "behind", "skewed"],
+)
+def test_only_a_hello_that_fits_is_accepted(theirs, code, error):
+    with pytest.raises(Refusal, match=error) as caught:
+        check_hello(MINE, theirs, 60_000)
+    assert caught.value.reason == code
+    for wall_ms in (WALL - 60_000, WALL + 60_000):
+        more = THEIRS._replace(wall_ms=wall_ms, oldest=0, newest=9, features=("more",))
+        check_hello(MINE, more, 60_000)
 
 
 def test_of_two_links_with_one_id_the_node_started_later_must_yield():
-    older = Hello(1, 1, "c", node_id(1), b"older...", "n1", "", "0.1", 9, (), 5)
+    older = MINE._replace(incarnation=b"older...", began_ms=5)
     later = older._replace(incarnation=b"later...", began_ms=6)
     assert replaced(older, later) == (Code.DUPLICATE, "replaced by another link")
     assert replaced(older, older)[0] == Code.DUPLICATE

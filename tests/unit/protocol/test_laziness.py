@@ -175,13 +175,13 @@ def test_a_lazy_link_waits_longer_if_the_peer_asks_again():
     assert link.exchange._lazy_s == LAZY_S
 
 
-def a_newcomer(keys=40, *, stalls=False):
-    """Return four nodes with some keys, and one that has dialled all of them at once.
+def a_newcomer(*, stalls=False):
+    """Return four nodes with 40 keys, and one that has dialled all of them at once.
 
     With `stalls`, nothing follows the CLOCK of the first peer.
     """
     mesh = Mesh(4)
-    for number in range(keys):
+    for number in range(40):
         mesh.write(mesh.nodes[number % 4], f"key {number}")
     newcomer = a_node(9)
     lines = [Line(newcomer, node) for node in mesh.nodes]

@@ -1,4 +1,4 @@
-"""One link between two nodes: handshake, refusals, limits, acknowledgements and timers.
+"""One link between two nodes: refusals, limits, acknowledgements and timers.
 
 Whole exchanges are in tests/conversations, and invalid input of any kind is in tests/fuzz.
 """
@@ -11,6 +11,7 @@ from support.scenes import (
     Line,
     a_node,
     at,
+    decoded,
     default,
     linked,
     node_id,
@@ -22,11 +23,9 @@ from support.scenes import (
     write,
 )
 
-from scuttled.errors import Refused, RemoteProtocolError
+from scuttled.errors import RemoteProtocolError
 from scuttled.models.registry import MODELS
 from scuttled.protocol import codec, exchange, link, progress, session
-from scuttled.protocol.codec import Frames
-from scuttled.protocol.handshake import Refusal, check_hello
 from scuttled.protocol.messages import (
     Ask,
     Bye,
@@ -39,7 +38,6 @@ from scuttled.protocol.messages import (
     Pong,
 )
 from scuttled.replica import sources
-from scuttled.replica.change import TEXT
 from scuttled.replica.update import Instant, stamp
 
 
@@ -58,14 +56,8 @@ def receive(line, end, *messages, now=NOW):
 def sent(line, end, now=NOW):
     """Return what one end sends now. The other end does not receive it."""
     line.draw(end, now)
-    frames = Frames()
-    frames.trust()
     data, line.under_way[end] = line.under_way[end], b""
-    return list(frames.feed(data))
-
-
-def types(messages):
-    return [type(message) for message in messages]
+    return decoded(data)
 
 
 # --- handshake -----------------------------------------------------------------------------------
@@ -77,33 +69,7 @@ def test_a_second_hello_ends_the_link():
         receive(linked(), 1, a_node(1).hello(NOW))
 
 
-MINE = a_node(1).hello(NOW)
-THEIRS = a_node(2).hello(NOW)
-
-
-@pytest.mark.parametrize(
-    ("theirs", "code", "words"),
-    [
-        (THEIRS._replace(cluster="x"), Code.CLUSTER, "'x' and 'test' are different clusters"),
-        (THEIRS._replace(oldest=2, newest=3), Code.VERSION, "n2 speaks 2 to 3, n1 1 to 1"),
-        (THEIRS._replace(oldest=0, newest=0), Code.VERSION, "no common protocol"),
-        (MINE, Code.SELF, "that address is this node"),
-        (MINE._replace(incarnation=b"another!"), Code.TWIN, "a state directory copied"),
-        (THEIRS._replace(wall_ms=WALL + 60_001), Code.SKEW, "n2 is 60.0 s ahead of that of n1"),
-        (THEIRS._replace(wall_ms=WALL - 61_000), Code.SKEW, "61.0 s behind that of n1"),
-    ],
-    ids=["cluster", "newer", "older", "self", "twin", "ahead", "behind"],
-)
-def test_only_a_hello_that_fits_is_accepted(theirs, code, words):
-    with pytest.raises(Refusal, match=words) as caught:
-        check_hello(MINE, theirs, 60_000)
-    assert caught.value.reason == code
-    for wall_ms in (WALL - 60_000, WALL + 60_000):
-        more = THEIRS._replace(wall_ms=wall_ms, oldest=0, newest=9, features=("more",))
-        check_hello(MINE, more, 60_000)
-
-
-def test_both_ends_of_a_refusal_for_the_clock_see_by_how_much_and_are_not_linked():
+def test_after_a_refusal_for_clock_skew_both_ends_know_the_skew_and_are_not_linked():
     """Otherwise the dialler would take its invitation for accepted, and drop it."""
     line = Line(a_node(1), a_node(2))
     tomorrow = Instant(NOW.mono_s, WALL + 86_400_000)
@@ -220,7 +186,7 @@ def test_an_invalid_update_ends_the_link_and_those_before_it_are_saved():
     assert default(two).log.visible == default(two).log.end
 
 
-def test_only_a_peer_that_names_models_without_end_is_cut_off(monkeypatch):
+def test_a_link_ends_only_when_too_many_models_were_refused(monkeypatch):
     """All that a peer has may be refused: the models arrive together whenever a link starts."""
     monkeypatch.setattr(exchange, "STOPPED_MAX", 250)
     line = linked()
@@ -236,10 +202,10 @@ def test_only_a_peer_that_names_models_without_end_is_cut_off(monkeypatch):
 
 
 def test_only_models_that_a_write_touches_are_looked_at():
-    one, two = a_node(1), a_node(2)
+    one = a_node(1)
     for number in range(50):
         one.accepted(one.model_to_write(f"m{number}", "map"))
-    line = a_second_later(one, two)
+    line = a_second_later(one)
     for end in line.links:
         end.next_timer(at(1))
         assert len(end.exchange.sessions) > 50
@@ -297,6 +263,17 @@ def test_a_link_to_a_peer_that_reads_no_answers_is_closed_without_an_exception()
     assert isinstance(sent(line, 1, at(4.0))[-1], ErrorMessage)
 
 
+def test_only_the_latest_ping_is_answered_and_the_outbox_is_bounded():
+    line = linked()
+    receive(line, 1, *[Ping(number, 1, b"") for number in range(3 * link.OUTBOX_MAX)])
+    (pong,) = sent(line, 1)
+    assert pong.sent_ms == 3 * link.OUTBOX_MAX - 1
+    assert sent(line, 1) == []
+    for number in range(2 * link.OUTBOX_MAX):
+        line.links[0].send(Ask(number, "default", 0, []))
+    assert [ask.number for ask in sent(line, 0)] == list(range(link.OUTBOX_MAX))
+
+
 def test_an_update_is_acknowledged_when_it_is_saved():
     line = a_second_later(a_node(1), a_node(2, stored=True))
     write(line.nodes[0], "k")
@@ -308,7 +285,7 @@ def test_an_update_is_acknowledged_when_it_is_saved():
     save(line.nodes[1])
     assert rung == ["rearm"]
     due_s = line.links[1].next_timer(at(2.0))
-    assert types(sent(line, 1, at(due_s))) == [Have]
+    assert [type(message) for message in sent(line, 1, at(due_s))] == [Have]
 
 
 def test_a_ping_on_an_idle_link_measures_the_round_trip():
@@ -325,29 +302,19 @@ def test_a_ping_on_an_idle_link_measures_the_round_trip():
     assert line.links[0].exchange.sessions["default"].flight.stall_s == progress.STALL_S + 1.0
 
 
-# --- the future ----------------------------------------------------------------------------------
-
-AHEAD_MS = 65_000
-
-
-def write_ahead(node, key, ahead_ms=AHEAD_MS):
-    default(node).put(key, TEXT, b"v", WALL + ahead_ms)
-    node.accepted(default(node))
-
-
 def test_a_changed_limit_of_the_skew_applies_to_links_that_are_up():
     line = a_second_later()
     one, two = line.nodes
-    write_ahead(one, "ahead")
+    write(one, "ahead", wall_ms=WALL + 65_000)
     line.pass_time(1.0, 2.0)
     assert values(default(two)) == {}
-    two.reconfigure(two.settings._replace(max_skew_ms=2 * AHEAD_MS))
+    two.reconfigure(two.settings._replace(max_skew_ms=130_000))
     line.pass_time(2.0, 3.0)
-    assert values(default(two), WALL + AHEAD_MS) == {"ahead": "v"}, "it is asked for at once"
+    assert values(default(two), WALL + 65_000) == {"ahead": "v"}, "it is asked for at once"
     two.reconfigure(two.settings._replace(max_skew_ms=60_000))
-    write_ahead(one, "further", 2 * AHEAD_MS)
+    write(one, "further", wall_ms=WALL + 130_000)
     line.pass_time(3.0, 4.0)
-    assert "further" not in values(default(two), WALL + 2 * AHEAD_MS)
+    assert "further" not in values(default(two), WALL + 130_000)
     assert line.up
 
 
@@ -366,9 +333,8 @@ def assert_full(line, count=51):
     line.settle()
     words = f"too many sources in model 'default': {count} (at most 50)"
     assert [end.exchange.stopped for end in line.links] == [{"default": words}] * 2
-    other = line.nodes[1].model_to_write("other", "map")
-    put(other, "k")
-    line.nodes[1].accepted(other)
+    line.nodes[1].create("other", "map")
+    write(line.nodes[1], "k", model="other")
     line.settle()
     assert line.up
     assert values(line.nodes[0].models["other"]) == {"k": "v"}
@@ -428,21 +394,6 @@ def test_models_with_too_many_sources_together_stop_before_data_is_sent():
 
 
 @pytest.mark.usefixtures("fifty")
-def test_a_member_can_still_write_to_a_model_that_takes_no_other_source():
-    """After a restart it may be a new source (I5), and must still be able to write."""
-    one, two = a_node(1), a_node(2)
-    fill(default(one), 10, 59)
-    line = linked(one, two)
-    write(two, "k")
-    line.settle()
-    assert values(default(one)) == {"k": "v"}
-    assert line.links[0].exchange.stopped == {}
-    with pytest.raises(Refused, match="model 'default' has the maximum of 50 sources"):
-        write(one, "k")
-    assert values(default(one)) == {"k": "v"}
-
-
-@pytest.mark.usefixtures("fifty")
 def test_a_node_goes_on_without_a_place_in_the_table_of_members():
     node = a_node(1)
     fill(node.members.model, 10, 60)
@@ -451,17 +402,3 @@ def test_a_node_goes_on_without_a_place_in_the_table_of_members():
     node.stop(WALL)
     write(node, "k")
     assert values(default(linked(node, a_node(3)).nodes[1])) == {"k": "v"}
-
-
-# --- small messages that wait --------------------------------------------------------------------
-
-
-def test_only_the_latest_ping_is_answered_and_too_many_requests_end_the_link():
-    line = linked()
-    receive(line, 1, *[Ping(number, 1, b"") for number in range(3 * link.OUTBOX_MAX)])
-    (pong,) = sent(line, 1)
-    assert pong.sent_ms == 3 * link.OUTBOX_MAX - 1
-    assert sent(line, 1) == []
-    for number in range(2 * link.OUTBOX_MAX):
-        line.links[0].send(Ask(number, "default", 0, []))
-    assert [ask.number for ask in sent(line, 0)] == list(range(link.OUTBOX_MAX))

@@ -18,6 +18,7 @@ from support.scenes import (
     drain,
     examples,
     put,
+    receive,
     record,
     saved,
     sent,
@@ -33,9 +34,8 @@ from scuttled.protocol.messages import Delta, Have
 from scuttled.protocol.session import Session
 from scuttled.replica.change import slot_of
 from scuttled.replica.sources import SOURCES_MAX
-from scuttled.replica.update import RECORD_BYTES_MAX, Instant, Stamp, stamp
+from scuttled.replica.update import RECORD_BYTES_MAX, Instant
 
-EVER = Stamp(stamp(2**62))
 AHEAD_MS = SKEW_MS + 5000
 
 
@@ -43,10 +43,10 @@ def keys(delta):
     return [slot_of(r).decode() for _, records in delta.runs for r in records]
 
 
-def filled(count, number=1):
-    model = a_map(number)
+def filled(count, value="v"):
+    model = a_map(1)
     for n in range(count):
-        put(model, f"k{n}")
+        put(model, f"k{n}", value)
     return model
 
 
@@ -85,7 +85,7 @@ def test_one_draw_looks_at_a_bounded_part_of_the_log(monkeypatch):
     monkeypatch.setattr("scuttled.replica.arrival_log.TOPS_SOURCES_MAX", 1)  # no segment is skipped
     one, two = a_map(1), a_map(2)
     for n in range(160):
-        one.receive([(source(n % 40), [record(f"k{n}", n + 1)])], EVER)
+        receive(one, record(f"k{n}", n + 1), by=n % 40)
     two.commit([(source(n), TICKS) for n in range(40)])
     a, _ = sessions(one, two)
     assert a.next_delta(PLENTY, NOW) is None
@@ -116,8 +116,7 @@ def test_the_largest_record_and_the_longest_commit_fit_in_a_frame():
     one, two = a_map(1), a_map(2)
     one.commit([(source(n % 250, 1 + n // 250), 5) for n in range(SOURCES_MAX - 1)])
     for n in range(3):
-        huge = record(f"k{n}", TICKS + n, b"x" * (RECORD_BYTES_MAX - 13))
-        one.receive([(source(251), [huge])], EVER)
+        receive(one, record(f"k{n}", TICKS + n, b"x" * (RECORD_BYTES_MAX - 13)), by=251)
     one.commit([(source(251), TICKS + 2)])
     a, b = sessions(one, two)
     while a.behind:
@@ -175,10 +174,7 @@ def test_a_commit_and_a_have_of_an_earlier_round_are_ignored():
 
 
 def test_a_sender_pauses_while_a_window_full_is_under_way():
-    one = a_map(1)
-    for n in range(40):
-        put(one, f"k{n}", "x" * 30_000)
-    a, b = sessions(one, a_map(2))
+    a, b = sessions(filled(40, "x" * 30_000), a_map(2))
     deltas = list(drain(a))
     under_way = sum(len(r) for _, r in sent(deltas))
     assert a.flight.paused(NOW.mono_s)
@@ -323,8 +319,7 @@ def test_a_clock_is_confirmed_once_it_is_on_disk_too():
 
 
 def test_two_ends_that_are_equal_send_nothing():
-    one, two = a_map(1), a_map(2)
-    put(one, "j")
+    one, two = filled(1), a_map(2)
     put(two, "k")
     a, b = sync(one, two)
     one.commit([(source(9), 5)])
@@ -354,9 +349,7 @@ def test_sources_that_were_folded_one_after_the_other_are_not_missing():
 
 
 def test_lag_is_the_age_of_the_oldest_update_not_acknowledged():
-    one, two = a_map(1), a_map(2)
-    put(one, "k")
-    a, b = sessions(one, two)
+    a, b = sessions(filled(1), a_map(2))
     assert (b.lag, b.synced) == (0, False), "it lacks what is in the peer's clock"
     b.receive_delta(a.next_delta(PLENTY, at(1.0)), at(4.0))
     assert a.flight.lag_s(3.5) == 2.5

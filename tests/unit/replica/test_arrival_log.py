@@ -6,17 +6,17 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from support.scenes import entries, record, source
 
-from scuttled.replica import arrival_log as room
+from scuttled.replica import arrival_log
 from scuttled.replica.arrival_log import SEGMENT_ENTRIES, ArrivalLog, Marks
 from scuttled.replica.update import stamp
 
 A, B, C = source(1), source(2), source(3)
 
 
-def filled(count, who=A):
+def filled(count):
     log = ArrivalLog()
     for n in range(count):
-        log.append(record("k", n + 1), who)
+        log.append(record("k", n + 1), A)
     return log
 
 
@@ -38,7 +38,7 @@ def test_the_database_deletes_the_rows_that_it_may_have():
 
 
 def test_segments_that_a_peer_has_are_skipped_unread():
-    """Nor when a peer first asks: that would be one long step."""
+    """Reading them when a peer first asks would be one long step."""
     log = filled(10 * SEGMENT_ENTRIES)
     for segment in log.segments[:-1]:
         segment.records = segment.sources = None
@@ -70,8 +70,8 @@ class Model(RuleBasedStateMachine):
     def __init__(self):
         super().__init__()
         self.patch = pytest.MonkeyPatch()
-        self.patch.setattr(room, "SEGMENT_ENTRIES", 4)
-        self.patch.setattr(room, "TOPS_SOURCES_MAX", 2)
+        self.patch.setattr(arrival_log, "SEGMENT_ENTRIES", 4)
+        self.patch.setattr(arrival_log, "TOPS_SOURCES_MAX", 2)
         self.log = ArrivalLog()
         self.held = {}
         self.end = 0
@@ -126,9 +126,7 @@ class Model(RuleBasedStateMachine):
     def count(self, data):
         start = data.draw(st.integers(0, self.end))
         stop = data.draw(st.integers(0, self.end))
-        assert self.log.count_between(start, stop) == len(
-            [position for position in self.held if start <= position < stop]
-        )
+        assert self.log.count_between(start, stop) == sum(start <= at < stop for at in self.held)
 
     @rule(data=st.data())
     def read_from_anywhere(self, data):
@@ -139,9 +137,7 @@ class Model(RuleBasedStateMachine):
         stop = data.draw(st.integers(start, self.end))
         piece = self.log.piece(start, stop)
         assert piece.next <= max(start, stop)
-        assert not [
-            at for at in self.held if start <= at < piece.next and at not in piece.positions
-        ]
+        assert all(at in piece.positions for at in self.held if start <= at < piece.next)
         assert all(start <= at < stop for at in piece.positions)
 
     @invariant()

@@ -1,4 +1,6 @@
-from support.scenes import WALL, a_map, put, saved
+"""What a model hands to the journal and the database, and what counts as saved."""
+
+from support.scenes import WALL, a_map, put, saved, source
 
 from scuttled.replica.checkpoint import (
     database_part,
@@ -39,6 +41,8 @@ def test_a_durable_clock_is_what_was_noted_and_no_more():
         note(model, part_of(model))
         assert model.durable_clock == model.clock
         assert model.is_saved
+        model.commit([(source(2), 5)])
+        assert not model.is_saved, "the log is saved, but the clock is not"
 
 
 def test_what_the_database_saved_first_is_not_taken_back_by_the_journal():
@@ -52,7 +56,7 @@ def test_what_the_database_saved_first_is_not_taken_back_by_the_journal():
 
 def test_what_is_replaced_during_a_write_of_the_database_is_deleted_by_the_next():
     model = stored("j", "k")
-    note_in_database(model, database_part(model))
+    saved(model)
     put(model, "j", "new")
     part = database_part(model)
     put(model, "k", "new")
@@ -61,8 +65,8 @@ def test_what_is_replaced_during_a_write_of_the_database_is_deleted_by_the_next(
 
 
 def test_a_batch_taken_before_a_reset_and_saved_after_it_changes_nothing():
-    model = stored("old")
     for part_of, note in ((journal_part, note_in_journal), (database_part, note_in_database)):
+        model = stored("old")
         late = part_of(model)
         whole = model.blank()
         put(whole, "new")
@@ -78,7 +82,6 @@ def test_a_batch_taken_before_a_reset_and_saved_after_it_changes_nothing():
         note(model, late)
         assert model.is_saved
         assert model.durable_clock == model.clock
-        model = stored("old")
 
 
 def test_a_node_whose_disk_fails_goes_on_sending_after_a_reset():

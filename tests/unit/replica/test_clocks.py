@@ -7,7 +7,7 @@ from support.scenes import node_id, record, source
 
 from scuttled.errors import RemoteProtocolError
 from scuttled.replica import update
-from scuttled.replica.hlc import Author, Hlc
+from scuttled.replica.hlc import Author
 from scuttled.replica.update import TICKS_PER_MS, Update, make_source, outranks
 from scuttled.replica.version_vector import Clock
 
@@ -33,22 +33,14 @@ def test_the_later_update_outranks_and_equal_times_are_ordered_by_source(t1, s1,
 
 
 def test_an_invalid_source_is_rejected():
-    for text in ("", "1", "0101.1", "zz.1", "0101010101010101.99999999999", "AB" * 8):
+    for text in ("", "1", "0101.1", "zz.1", "01" * 8 + ".99999999999", "01" * 8 + ". 1", "AB" * 8):
         assert update.parse_source(text) is None
-    assert update.parse_source("0101010101010101. 1") is None
     for value in (None, 7, "text", b"", b"short", b"x" * 13):
         with pytest.raises(RemoteProtocolError, match="expected 12 bytes"):
             update.checked_source(value)
 
 
 # --- the hybrid logical clock ---
-
-
-@given(st.lists(st.integers(0, 2**42), min_size=2))
-def test_timestamps_rise_whatever_the_wall_clock_does(walls):
-    hlc = Hlc()
-    made = [hlc.next(wall_ms) for wall_ms in walls]
-    assert made == sorted(set(made))
 
 
 def test_a_timestamp_is_the_wall_clock_or_above_all_that_was_written_or_accepted():
@@ -76,6 +68,7 @@ def test_a_clock_covers_updates_up_to_its_times_and_only_rises():
     clock.merge([(A, 1), (B, 0)])
     assert clock.revision == before, "it counts rises and nothing else"
     assert clock.rise(A, 6)
+    assert list(clock.since(before)) == [(A, 6)]
     assert (clock[A], clock[B], len(clock)) == (6, 0, 1)
     assert clock == Clock({A: 6}) != Clock({A: 5}), "however they came about"
 
@@ -90,23 +83,10 @@ def test_a_merge_takes_the_greater_of_both(one, two):
     assert clock.covers_all(two.items())
 
 
-@given(st.lists(times, max_size=8), st.data())
-def test_changes_since_a_revision_are_returned_latest_first(rises, data):
-    clock, before, revision = Clock(), Clock(), 0
-    mark = data.draw(st.integers(0, len(rises)))
-    for at, rise in enumerate(rises):
-        if at == mark:
-            before, revision = Clock(clock.copy_times()), clock.revision
+@given(times, st.lists(times, max_size=4))
+def test_only_sources_that_rose_since_a_revision_are_returned(before, rises):
+    clock = Clock(before)
+    revision = clock.revision
+    for rise in rises:
         clock.merge(rise.items())
-    if mark == len(rises):
-        before, revision = Clock(clock.copy_times()), clock.revision
-    assert dict(clock.since(revision)) == {s: t for s, t in clock.items() if t > before[s]}
-
-
-def test_unchanged_sources_are_not_examined_to_find_changes():
-    clock = Clock({source(n % 250, n // 250): 1 for n in range(5000)})
-    before = clock.revision
-    clock.rise(A, 7)
-    since = clock.since(before)
-    assert next(since) == (A, 7)
-    assert next(since, None) is None
+    assert dict(clock.since(revision)) == {s: t for s, t in clock.items() if t > before.get(s, 0)}

@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.scenes import TICKS, WALL, a_map, examples, finished, put, record, source
+from support.scenes import TICKS, WALL, a_map, examples, finished, put, receive, record, source
 
 from scuttled.protocol.codec import BUCKETS
 from scuttled.replica import arrival_log
@@ -40,7 +40,7 @@ def plain(model, at_ms=WALL):
 
 def filled(count):
     model = a_map()
-    model.receive([(source(2), [record(f"k{n}", TICKS + n) for n in range(count)])], stamp(2**62))
+    receive(model, *(record(f"k{n}", TICKS + n) for n in range(count)))
     return model
 
 
@@ -54,15 +54,11 @@ CHANGES = {
     "drop": lambda model, key, now_ms: model.drop(now_ms),
 }
 OFTEN = [*["put"] * 8, "lease", "delete"]
+step = st.tuples(st.sampled_from([*CHANGES, *OFTEN]), st.integers(0, 15), st.booleans())
 
 
 @examples(400)
-@given(
-    st.lists(
-        st.tuples(st.sampled_from([*CHANGES, *OFTEN]), st.integers(0, 15), st.booleans()),
-        max_size=80,
-    )
-)
+@given(st.lists(step, max_size=80))
 def test_a_fingerprint_is_the_sum_over_all_keys_at_the_instant_it_returns(steps):
     """Segments are so small that they are squeezed and joined; changes come in between."""
     with pytest.MonkeyPatch.context() as patch:

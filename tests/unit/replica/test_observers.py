@@ -4,7 +4,7 @@ from hashlib import blake2b
 
 import pytest
 import trio
-from support.scenes import EVER
+from support.scenes import pull
 from support.streams import comes_to, joined
 
 from scuttled import Clock, Events, Map, Signer, Verifier, new_author
@@ -66,7 +66,7 @@ async def test_a_model_reports_its_streams_and_their_peers():
     assert not a.observed.readers
 
 
-async def test_a_master_sends_only_and_a_slave_receives_only():
+async def test_updates_flow_one_way_between_send_only_and_receive_only():
     master, slave = Map(), Map()
     master.set("known", 1)
     slave.set("x", "slave's")
@@ -85,19 +85,19 @@ async def test_a_master_sends_only_and_a_slave_receives_only():
 async def test_updates_of_untrusted_authors_are_reported_and_not_applied():
     known, unknown = Events("e", signing_author()), Events("e", signing_author())
     listener = Events("e", signing_author(trust=[known.id]))
-    unverified, heard, came = [], [], trio.Event()
+    unverified, payloads, came = [], [], trio.Event()
     listener.on("unverified", unverified.append)
     listener.on("unverified", lambda update: came.set())
-    listener.listen(lambda name, payload: heard.append(payload))
+    listener.listen(lambda name, payload: payloads.append(payload))
     known.emit("msg", "mine")
     unknown.emit("msg", "not mine")
     forged = history(unknown)
     async with joined(known, listener):
-        await comes_to(listener, lambda: bool(heard))
+        await comes_to(listener, lambda: bool(payloads))
     async with joined(unknown, listener):
         with trio.fail_after(60):
             await came.wait()
-    assert heard == ["mine"]
+    assert payloads == ["mine"]
     assert unverified == forged
     assert listener.clock[unknown.author.source] == 0
 
@@ -113,5 +113,5 @@ def test_a_program_may_sign_and_verify_with_its_own_functions():
     one.set("k", "of a friend")
     stranger.set("k", "of a stranger")
     for other in (one, stranger):
-        two.receive([(update.source, [update.record]) for update in history(other)], EVER)
+        pull(two, other)
     assert two.to_json() == {"k": "of a friend"}

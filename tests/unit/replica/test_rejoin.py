@@ -5,7 +5,6 @@ import json
 import pytest
 from support.nodes import MemoryDisk
 from support.scenes import (
-    EVER,
     NOW,
     PLENTY,
     SKEW_MS,
@@ -20,7 +19,9 @@ from support.scenes import (
     entries,
     linked,
     node_id,
+    pull,
     put,
+    receive,
     record,
     save,
     saved,
@@ -37,16 +38,16 @@ from scuttled.node.throughput import ThroughputMeter
 from scuttled.protocol.messages import Code, Have, Reset
 from scuttled.protocol.session import STILL_S, Session
 from scuttled.replica import sources
-from scuttled.replica.change import CLEAR, TEXT, slot_of
+from scuttled.replica.change import CLEAR, slot_of
 from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, NAMED_MAX, Rejoin, Rejoined, rejoin
 from scuttled.replica.update import Instant
 
 LATER = WALL + 1000  # when the RESET comes
 
 
-def a_peer(*keys, number=2):
-    """A model that lies above the floor of everybody else."""
-    peer = a_map(number)
+def a_peer(*keys):
+    """Return a model whose floor lies above the clocks of all others."""
+    peer = a_map(2)
     for key in keys:
         put(peer, key, "peer's")
     peer.floor.merge(peer.clock.items())
@@ -56,9 +57,7 @@ def a_peer(*keys, number=2):
 def take_over(model, peer, mode=Rejoin.OWN):
     """What a RESET does, in one step."""
     whole = model.blank()
-    for _, entry, who in entries(peer.log):
-        whole.receive([(who, [entry])], EVER)
-    whole.commit(peer.clock.items())
+    pull(whole, peer)
     whole.floor.merge(peer.floor.items())
     report = Rejoined(model.name, "peer", LATER)
     rejoin(model, whole, model.author, mode, report)
@@ -68,10 +67,6 @@ def take_over(model, peer, mode=Rejoin.OWN):
 # --- what becomes of each key --------------------------------------------------------------------
 
 
-def receive(model, number, *records):
-    model.receive([(source(number), list(records))], EVER)
-
-
 def in_conflict():
     """Ours, and that of a peer which has forgotten a deletion. The keys say how they differ."""
     model, peer = a_map(1), a_map(2)
@@ -79,12 +74,12 @@ def in_conflict():
         put(peer, key, "peer's")
     model.drop(WALL - 10)
     put(model, "newer there", "ours")
-    receive(model, 2, record("deleted there", TICKS - 5), *(r for _, r, _ in entries(peer.log)))
+    receive(model, record("deleted there", TICKS - 5), *(r for _, r, _ in entries(peer.log)))
     put(peer, "newer there", "peer's", LATER)
     peer.floor.merge(peer.clock.items())
-    receive(model, 7, record("of node 7"))
-    model.put("over", TEXT, b"", WALL, ttl_ms=1000)
-    model.put("not over", TEXT, b"ours", WALL, ttl_ms=1001)
+    receive(model, record("of node 7"), by=7)
+    put(model, "over", ttl_ms=1000)
+    put(model, "not over", "ours", ttl_ms=1001)
     model.discard("deleted here", WALL + 5)
     for key in ("newer here", "c", "a", "b"):
         put(model, key, "ours", WALL + 5)
@@ -120,10 +115,10 @@ def test_what_the_peer_lacks_is_issued_again_in_order_as_configured(mode, issued
     assert values(model) == expected
     assert model.ttl_ms == (777 if issued else 0)
     assert model.lookup(CLEAR) is None
-    anew = list(model.history(peer.clock))
-    assert len(anew) == len(issued)
-    assert {update.source for update in anew} <= {model.author.source}
-    assert all(update.timestamp >= LATER * 4096 for update in anew), "writes of now"
+    again = list(model.history(peer.clock))
+    assert len(again) == len(issued)
+    assert {update.source for update in again} <= {model.author.source}
+    assert all(update.timestamp >= LATER * 4096 for update in again), "writes of now"
 
 
 def test_callbacks_learn_of_a_reset_and_an_error_of_one_loses_no_write():
@@ -169,8 +164,8 @@ def test_updates_from_before_a_drop_at_the_peer_are_not_issued_again():
 def test_a_new_life_begins_only_if_our_own_clock_would_go_back():
     model, peer = a_map(1), a_peer("k")
     mine = put(model, "mine")
-    receive(model, 7, record("others"))
-    peer.receive([(mine.source, [mine.record])], EVER)
+    receive(model, record("others"), by=7)
+    receive(peer, mine.record, by=1)
     peer.commit(model.clock.items())
     report = take_over(model, peer)
     assert (report.life, model.author.life) == (0, 1)
@@ -322,7 +317,7 @@ def test_a_state_whose_clock_does_not_cover_its_own_floor_is_refused():
 
 
 def above(node, *keys):
-    """Everybody else lies below that node's floor."""
+    """Write these keys, and raise the floor above the clocks of all other nodes."""
     for key in keys:
         write(node, key, "peer's")
     default(node).floor.merge(default(node).clock.items())
@@ -364,13 +359,11 @@ def test_after_a_reset_all_links_begin_again_and_all_nodes_agree():
 def test_a_new_node_takes_over_all_models_and_reports_one_line():
     one, two, three = a_node(1), a_node(2), a_node(3)
     above(two, "k", "j")
-    two.create("more", "map")
-    other = two.models["more"]
+    other = two.model_to_write("more", "map")
     put(other, "x")
     other.floor.merge(other.clock.items())
     save(two)
-    third = Line(three, two)
-    for line in (third, Line(one, two), Line(one, three)):
+    for line in (Line(three, two), Line(one, two), Line(one, three)):
         line.settle()
         assert line.up
     assert state(default(one)) == state(default(two)) == state(default(three))
@@ -427,7 +420,7 @@ def test_the_new_state_is_saved_in_one_batch_and_links_see_nothing_before():
     model = default(one)
     assert sorted(values(model)) == [*"abcdef", "mine"], "readers see it at once"
     assert model.log.visible <= min(at for at, _, _ in entries(model.log))
-    assert len(model.durable_clock) == 0, "no peer is told that we have what the old state had"
+    assert len(model.durable_clock) == 0, "the old clock is not acknowledged"
     session, _ = sessions(model, a_map(5))
     assert session.next_delta(PLENTY, NOW) is None
     assert values(default(a_node(1, disk=disk))) == {"mine": "v"}

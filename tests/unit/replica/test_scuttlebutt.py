@@ -8,8 +8,9 @@ from support.scenes import (
     a_map,
     entries,
     put,
+    receive,
     record,
-    saved,
+    restore,
     source,
     state,
     sync,
@@ -25,7 +26,7 @@ from scuttled.replica.version_vector import Clock
 
 
 class Tallies(Scuttlebutt):
-    """How much each source has counted: its latest word stands."""
+    """How much each source has counted: its latest update counts."""
 
     data_type = "tallies"
 
@@ -61,16 +62,16 @@ def test_a_write_moves_the_clock_and_a_received_update_only_the_state():
     assert model.total == 3
     assert model.clock.copy_times() == {model.author.source: update.timestamp}
     assert entries(model.log) == [(0, update.record, update.source)]
-    model.receive([(source(2), [stamp(5) + b"7", stamp(4) + b"6"])], EVER)
+    receive(model, stamp(5) + b"7", stamp(4) + b"6")
     before = entries(model.log)
-    model.receive([(source(2), [stamp(5) + b"7"]), (source(2), [stamp(3) + b"9"])], EVER)
+    receive(model, stamp(5) + b"7", stamp(3) + b"9")
     assert entries(model.log) == before, "what is outranked leaves no trace"
     assert model.total == 10
     assert source(2) not in model.clock.copy_times()
     model.commit([(source(2), 5)])
     assert model.clock[source(2)] == 5
     with pytest.raises(RemoteProtocolError, match="a tally of b'x'"):
-        model.receive([(source(3), [stamp(5) + b"7", stamp(6) + b"x"])], EVER)
+        receive(model, stamp(5) + b"7", stamp(6) + b"x", by=3)
     assert model.total == 17
     assert source(3) not in model.clock.copy_times()
 
@@ -82,9 +83,8 @@ def test_a_log_of_replaced_updates_is_compacted_and_restored():
     assert model.log.live <= COMPACT_ENTRIES_MIN
     assert entries(model.log)[-1][1] == next(iter(model.history(Clock()))).record
     model.receive([(source(2), [stamp(5) + b"7"]), (source(3), [stamp(TICKS * 2) + b"1"])], EVER)
-    positions, records, sources = map(list, zip(*entries(model.log), strict=True))
     again.log.storage.stored = True
-    again.restore(positions, records, sources, model.clock.copy_times())
+    restore(again, model)
     assert state(again) == state(model)
     assert entries(again.log) == entries(model.log)
     assert again.durable_clock == model.clock
@@ -93,36 +93,24 @@ def test_a_log_of_replaced_updates_is_compacted_and_restored():
 
 def test_updates_above_the_limit_are_left_out_and_reported():
     model = a_map()
-    received = model.receive(
-        [(source(2), [record("a", 5), record("b", 9), record("d", 6), record("c", 7)])], stamp(6)
-    )
+    records = [record("a", 5), record("b", 9), record("d", 6), record("c", 7)]
+    received = model.receive([(source(2), records)], stamp(6))
     assert values(model) == {"a": "v", "d": "v"}
     assert model.author.hlc.last == 6
     assert received.future == {source(2): stamp(7)}
     assert (received.start, received.end, received.refused) == (0, 2, 2)
     ahead = TICKS + 5000 * 4096
     with pytest.raises(RemoteProtocolError):
-        model.receive([(source(2), [record("k", ahead, b"theirs"), stamp(ahead) + b"?"])], EVER)
+        receive(model, record("k", ahead, b"theirs"), stamp(ahead) + b"?")
     put(model, "k", "mine")
     assert values(model) == {"a": "v", "d": "v", "k": "mine"}, "it outranks all that was accepted"
 
 
-def test_a_write_lies_above_what_a_peers_commit_says_of_its_source():
-    """A write below it would be sent to nobody (I1)."""
+def test_a_write_is_stamped_above_a_peers_commit_for_its_source():
+    """A write below it would never be sent (I1)."""
     model = a_map()
     model.commit([(model.author.source, TICKS + 9)])
     assert put(model, "k").timestamp > TICKS + 9
-
-
-def test_a_model_is_saved_when_log_and_clock_are():
-    model = a_map(stored=True)
-    saved(model)
-    assert model.is_saved
-    put(model, "k")
-    model.log.storage.on_disk.end = model.log.storage.taken = model.log.end
-    assert not model.is_saved
-    model.log.storage.on_disk.revision = model.clock.revision
-    assert model.is_saved
 
 
 def test_hashes_of_clocks_are_equal_where_clocks_are():
@@ -155,11 +143,11 @@ def test_changes_and_slots_larger_than_peers_accept_are_rejected():
 def test_a_full_clock_has_no_room_for_a_new_writer():
     """With more sources, no peer would accept it."""
     model, new = a_map(1), a_map(2)
-    put(model, "k")
     model.commit([(source(3, life), 1) for life in range(1, SOURCES_MAX)])
+    put(model, "k")  # as the last source that fits
     put(model, "more")
     sync(model, new)
-    with pytest.raises(Refused, match="has the maximum of"):
+    with pytest.raises(Refused, match="model 'default' has the maximum of 20,000 sources"):
         put(new, "k", "new")
     assert values(new) == {"k": "v", "more": "v"}
 
@@ -191,5 +179,5 @@ def test_a_log_is_compacted_again_only_once_it_has_doubled(monkeypatch):
     monkeypatch.setattr(model, "_compact", lambda: compactions.append(compact()))
     monkeypatch.setattr(model, "_compact_at", 10)
     for number in range(2, 102):
-        model.receive([(source(number), [stamp(5) + b"7"])], EVER)
+        receive(model, stamp(5) + b"7", by=number)
     assert (model.log.live, len(compactions)) == (100, 4)

@@ -1,6 +1,6 @@
 """Signatures: who may write as a source, and that nothing moves before that is known (I4)."""
 
-from support.scenes import node_id, sessions
+from support.scenes import WALL, node_id, pull, sessions
 
 from scuttled.models.map import Map
 from scuttled.replica.change import ORIGIN, SEAL_BYTES, SIGNED, make_change
@@ -11,7 +11,6 @@ from scuttled.replica.update import STAMP_BYTES, TICKS_PER_MS, Instant, stamp
 from scuttled.replica.version_vector import Clock
 from scuttled.transport.keys import check_with_ed25519, make_seal
 
-WALL = 1_700_000_000_000
 LIMIT = stamp((WALL + 60_000) * TICKS_PER_MS)
 CHECK = check_with_ed25519()
 
@@ -24,8 +23,8 @@ def a_map(number, name="m"):
     return Map(name, author)
 
 
-def unsigned(number=9):
-    return Map("m", Author(node_id(number), now_ms=lambda: WALL))
+def unsigned():
+    return Map("m", Author(node_id(9), now_ms=lambda: WALL))
 
 
 def runs(model):
@@ -97,8 +96,7 @@ def test_an_update_without_a_good_signature_of_a_trusted_node_is_refused():
         changed[at] ^= 1
         assert refused(two, (source, [bytes(changed)])), at
     two.author.verifier = Verifier(CHECK, frozenset([one.author.node_id]))
-    two.receive([only(one)], LIMIT)
-    two.commit(one.clock.items())
+    pull(two, one)
     assert refused(two, only(thief)) == "of a node that is not trusted"
     assert two.get("k") == "v"
 
@@ -121,17 +119,13 @@ def test_a_commit_is_ignored_in_a_session_with_a_doubted_update():
     one, two, forger = a_map(1), a_map(2), unsigned()
     one.set("k", "v")
     forger.put("f", 1, b"forged", WALL)
-    forger.receive([only(one)], LIMIT)
-    forger.commit(one.clock.items())
+    pull(forger, one)
     theirs, ours = sessions(forger, two)
     now = Instant(1.0, WALL)
     received = ours.receive_delta(theirs.next_delta(60_000, now), now)
     assert received.doubted == {"not signed": 1}
     assert len(two.clock) == 0
     assert ours.retry_ms() == WALL + 60_001  # it is requested again a minute later
-    two.receive([only(one)], LIMIT)
-    two.commit(one.clock.items())
-    assert two.get("k") == "v"
 
 
 def test_updates_that_are_issued_again_after_a_reset_are_signed_again():
@@ -139,8 +133,7 @@ def test_updates_that_are_issued_again_after_a_reset_are_signed_again():
     one.set("mine", "x")
     two.set("theirs", "y")
     whole = one.blank()
-    whole.receive([only(two)], LIMIT)
-    whole.commit([*two.clock.items(), (one.author.source, 0)])
+    pull(whole, two)
     rejoin(one, whole, one.author, Rejoin.OWN, Rejoined("m", "two", WALL))
     three.receive(runs(one), LIMIT)
     assert three.to_json() == one.to_json() == {"mine": "x", "theirs": "y"}

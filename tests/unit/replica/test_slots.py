@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.scenes import (
-    EVER,
     TICKS,
     WALL,
     a_map,
@@ -15,13 +14,14 @@ from support.scenes import (
     examples,
     pull,
     put,
+    receive,
     record,
+    restore,
     source,
     values,
 )
 
 from scuttled.errors import RemoteProtocolError
-from scuttled.models.map import Map
 from scuttled.replica import slots
 from scuttled.replica.change import (
     BYTES,
@@ -41,17 +41,6 @@ from scuttled.replica.update import Update, stamp
 S2 = source(2)
 
 
-def receive(model, *records):
-    model.receive([(S2, list(records))], EVER)
-
-
-def restored(model):
-    again = Map(model.name, model.author)
-    columns = zip(*entries(model.log), strict=True) if model.log.live else ([], [], [])
-    again.restore(*map(list, columns), model.clock.copy_times())
-    return again
-
-
 @given(
     st.text(max_size=9).map(str.encode),
     st.sampled_from([DELETED, TEXT, BYTES, JSON]),
@@ -66,7 +55,7 @@ def test_a_record_is_read_as_it_was_made(slot, kind, payload, expires_ms, origin
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "error"),
     [
         (b"\x01", "too short to name its slot"),
         (b"\x01\x00", "too short to name its slot"),
@@ -83,9 +72,9 @@ def test_a_record_is_read_as_it_was_made(slot, kind, payload, expires_ms, origin
         (make_change(b"\x00other", OWN), "of kind 4 for slot"),
     ],
 )
-def test_an_invalid_record_is_refused_and_changes_nothing(change, words):
+def test_an_invalid_record_is_refused_and_changes_nothing(change, error):
     model = a_map()
-    with pytest.raises(RemoteProtocolError, match=words):
+    with pytest.raises(RemoteProtocolError, match=error):
         receive(model, record("good"), stamp(TICKS) + change)
     assert values(model) == {"good": "v"}
     assert len(model.clock) == 0
@@ -119,7 +108,7 @@ def test_a_map_is_a_dict_of_latest_writes_and_counts_what_it_holds(data):
             model.drop(wall_ms)
             expected.clear()
         model.expire(wall_ms)
-    again = restored(model)
+    again = restore(a_map(), model)
     again.expire(wall_ms)
     rows = entries(model.log)
     for one in (model, again):
@@ -132,8 +121,8 @@ def test_a_map_is_a_dict_of_latest_writes_and_counts_what_it_holds(data):
 
 def test_an_expired_key_is_hidden_and_moves_to_the_end_of_the_log_once():
     model = a_map()
-    model.put("k", TEXT, b"v", WALL, ttl_ms=100)
-    model.put("overwritten", TEXT, b"v", WALL, ttl_ms=100)
+    put(model, "k", ttl_ms=100)
+    put(model, "overwritten", ttl_ms=100)
     put(model, "overwritten", "for good")
     assert model.find("k", WALL + 99) is not None
     assert model.find("k", WALL + 100) is None
@@ -151,7 +140,7 @@ def test_an_expired_key_is_hidden_and_moves_to_the_end_of_the_log_once():
 def test_an_expired_key_stays_so_if_the_state_of_a_peer_is_taken_over():
     """The clock may have been set back since."""
     model, peer = a_map(1), a_map(2)
-    peer.put("k", TEXT, b"v", WALL, ttl_ms=100)
+    put(peer, "k", ttl_ms=100)
     pull(model, peer)
     model.expire(WALL + 100)
     whole = model.blank()
@@ -165,7 +154,7 @@ def test_a_drop_deletes_earlier_writes_and_no_later_ones():
     put(model, "before")
     assert model.drop(WALL) == 1
     assert model.cleared
-    assert restored(model).cleared
+    assert restore(a_map(), model).cleared
     receive(model, record("late", TICKS - 1))
     put(model, "after")
     assert values(model) == {"after": "v"}
@@ -193,7 +182,7 @@ def test_only_what_was_deleted_or_expired_before_a_time_is_collected():
         put(model, key)
         model.discard(key, WALL + 10)
     put(model, "written over", wall_ms=WALL + 10)
-    model.put("short", TEXT, b"", WALL, ttl_ms=20)
+    put(model, "short", ttl_ms=20)
     model.expire(WALL + 20)
     assert [grave.slot for grave in model.oldest_tombstones()] == [b"gone", b"short"]
     assert model.tombstones == 2
@@ -224,8 +213,8 @@ def test_leases_that_are_renewed_or_removed_take_no_more_room_than_those_that_co
     monkeypatch.setattr(slots, "EXPIRIES_MIN", 8)
     model = a_map()
     for n in range(100):
-        model.put("renewed", TEXT, b"v", WALL, ttl_ms=1000 + n)
-        model.put(f"k{n}", TEXT, b"v", WALL, ttl_ms=500)
+        put(model, "renewed", ttl_ms=1000 + n)
+        put(model, f"k{n}", ttl_ms=500)
         model.discard(f"k{n}", WALL)
         void = sum(model._slots.get(slot) != at for _, slot, at in model._expiries)
         assert void == model._void_expiries
@@ -239,7 +228,7 @@ def test_one_call_expires_or_collects_a_limited_number_of_slots(monkeypatch):
     monkeypatch.setattr(slots, "TOMBSTONES_PER_CALL_MAX", 20)
     model = a_map()
     for n in range(30):
-        model.put(f"k{n}", TEXT, b"v", WALL, ttl_ms=100)
+        put(model, f"k{n}", ttl_ms=100)
     assert model.expire(WALL + 100) == 20
     assert model.next_expiry_ms() == WALL + 100
     assert model.expire(WALL + 100) == 10
