@@ -4,69 +4,48 @@ A few replicas write, and pull all that another one has, in any order; beside ea
 definition, which knows who had seen what.
 """
 
-from dataclasses import dataclass, field
-from typing import Any
-
 from hypothesis import given
 from hypothesis import strategies as st
-from support.scenes import author, pull, pull_all
+from support.scenes import author, pull, pull_all, state
 
 from scuttled.models.counter import Counter
 from scuttled.models.log import Log
 from scuttled.models.set import Set
 from scuttled.models.value import HISTORY_MAX, Value
-from scuttled.replica.version_vector import Clock
 
 REPLICAS = range(3)
 
 replicas = st.sampled_from(REPLICAS)
 pulls = st.tuples(st.just("pull"), replicas, replicas)
+set_writes = st.tuples(st.sampled_from(["add", "remove"]), replicas, st.sampled_from("abc"))
 
 
-@dataclass
-class Seen:
-    """What a replica of a set knows, by definition: which adds there were, which were undone."""
-
-    adds: set[tuple[int, str]] = field(default_factory=set)
-    undone: set[tuple[int, str]] = field(default_factory=set)
-
-    @property
-    def elements(self):
-        return sorted({element for _, element in self.adds - self.undone})
+def elements(adds, undone):
+    return sorted({element for _, element in adds - undone})
 
 
-@given(
-    st.lists(
-        pulls
-        | st.tuples(st.sampled_from(["add", "remove"]), replicas, st.sampled_from(["a", "b", "c"])),
-        max_size=30,
-    )
-)
+@given(st.lists(pulls | set_writes, max_size=30))
 def test_a_set_holds_each_add_that_no_remove_had_seen(steps):
     sets = [Set("s", author(n)) for n in REPLICAS]
-    seen = [Seen() for _ in REPLICAS]
+    adds, undone = [set() for _ in REPLICAS], [set() for _ in REPLICAS]  # that each has seen
     for number, (what, who, other) in enumerate(steps):
         match what:
             case "pull":
                 pull(sets[who], sets[other])
-                seen[who].adds |= seen[other].adds
-                seen[who].undone |= seen[other].undone
+                adds[who] |= adds[other]
+                undone[who] |= undone[other]
             case "add":
-                assert sets[who].add(other) is (other not in seen[who].elements)
-                seen[who].adds.add((number, other))
+                assert sets[who].add(other) is (other not in elements(adds[who], undone[who]))
+                adds[who].add((number, other))
             case _:
-                assert sets[who].remove(other) is (other in seen[who].elements)
-                seen[who].undone |= {add for add in seen[who].adds if add[1] == other}
-        assert sets[who].to_json() == seen[who].elements
-        assert sets[who].size() == len(seen[who].elements)
+                assert sets[who].remove(other) is (other in elements(adds[who], undone[who]))
+                undone[who] |= {add for add in adds[who] if add[1] == other}
+        assert sets[who].to_json() == elements(adds[who], undone[who])
+        assert sets[who].size() == len(sets[who].to_json())
+    sets.append(Set("s", author(9)))  # a late one
     pull_all(sets)
-    adds = set[Any]().union(*(one.adds for one in seen))
-    undone = set[Any]().union(*(one.undone for one in seen))
     for one in sets:
-        assert one.to_json() == Seen(adds, undone).elements
-        again = Set("s", author(9))
-        pull(again, one)
-        assert again.to_json() == one.to_json()
+        assert one.to_json() == elements(set().union(*adds), set().union(*undone))
 
 
 @given(st.lists(pulls | st.tuples(st.just("add"), replicas, st.integers(-9, 9)), max_size=30))
@@ -120,8 +99,7 @@ def test_a_log_holds_all_that_was_appended_and_not_removed(steps):
             case _:
                 assert logs[who].remove("0" * 40) is False
     pull_all(logs)
-    expected = sorted(set[str]().union(*names) - gone)
+    expected = sorted(set().union(*names) - gone)
     for log in logs:
         assert [log.label(slot).decode() for slot in log.shown()] == expected
-        assert log.clock == logs[0].clock
-        assert list(log.history(Clock())) == list(logs[0].history(Clock()))
+        assert state(log) == state(logs[0])

@@ -10,7 +10,7 @@ from itertools import product
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.scenes import EVER, entries
+from support.scenes import EVER, node_id, restore
 
 from scuttled.errors import RemoteProtocolError, ScuttledError
 from scuttled.models.operations import call, operations
@@ -22,7 +22,7 @@ from scuttled.replica.update import NodeId, Update, make_source
 from scuttled.replica.version_vector import Clock
 from scuttled.simulation.workload import OPERATIONS
 
-SOURCES = [make_source(NodeId(bytes([n]) * 8), 1) for n in range(3)]
+SOURCES = [make_source(node_id(n), 1) for n in range(3)]
 
 # Besides the calls of the simulation.
 MORE = {
@@ -89,14 +89,13 @@ def test_order_batches_and_duplicates_do_not_change_the_state(data_type, data):
 @pytest.mark.parametrize("data_type", MODELS)
 @given(data=st.data())
 def test_history_and_storage_return_what_was_received(data_type, data):
-    model, restored = fresh(data_type), fresh(data_type)
+    model = fresh(data_type)
     receive(model, data.draw(histories(data_type)))
     seen = Clock({source: data.draw(st.integers(0, 6)) for source in SOURCES})
     missing = list(model.history(seen))
     assert missing == [u for u in state(model) if not seen.covers(u.source, u.timestamp)]
     assert missing == sorted(missing, key=lambda update: (update.timestamp, update.source))
-    if kept := entries(model.log):
-        restored.restore(*(list(column) for column in zip(*kept, strict=True)), {})
+    restored = restore(fresh(data_type), model)
     assert state(restored) == state(model)
     change = data.draw(st.sampled_from(changes_of(data_type)))
     for one in (model, restored):

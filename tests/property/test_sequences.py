@@ -1,7 +1,5 @@
 """Sequences and docs against the obvious: a list, a dict of dicts."""
 
-from typing import Any
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -18,8 +16,8 @@ from scuttled.models.sequence import (
 )
 
 
-def sequences(count=3):
-    return [Sequence("s", author(n)) for n in range(count)]
+def a_sequence(number=0):
+    return Sequence("s", author(number))
 
 
 edits = st.tuples(
@@ -27,6 +25,7 @@ edits = st.tuples(
     st.integers(0, 50),
     st.integers(0, 50),
 )
+pulls = st.tuples(st.just("pull"), st.integers(0, 2), st.just(0))
 
 
 def edit(what, a, b, number, sequence, plain):
@@ -61,24 +60,18 @@ def edit(what, a, b, number, sequence, plain):
 
 @given(st.lists(edits, max_size=40))
 def test_a_sequence_with_one_writer_is_a_list(steps):
-    sequence, plain = sequences(1)[0], list[Any]()
+    sequence, plain = a_sequence(), []
     for number, (what, a, b) in enumerate(steps):
         edit(what, a, b, number, sequence, plain)
         assert sequence.items() == plain
-    again = Sequence("s", author(9))
+    again = a_sequence(9)
     pull(again, sequence)
     assert again.items() == plain
 
 
-@given(
-    st.lists(
-        st.tuples(st.integers(0, 2), edits)
-        | st.tuples(st.integers(0, 2), st.integers(0, 2).map(lambda other: ("pull", other, 0))),
-        max_size=40,
-    )
-)
+@given(st.lists(st.tuples(st.integers(0, 2), edits | pulls), max_size=40))
 def test_concurrent_edits_converge_and_keep_each_value_once(steps):
-    lists = sequences()
+    lists = [a_sequence(n) for n in range(3)]
     inserted = set()
     removed = set()
     for number, (who, (what, a, b)) in enumerate(steps):
@@ -104,7 +97,7 @@ def test_concurrent_edits_converge_and_keep_each_value_once(steps):
 
 @given(st.integers(0, 4), st.lists(st.integers(1, 5), min_size=3, max_size=3), st.booleans())
 def test_runs_inserted_at_the_same_place_at_once_do_not_mix(at, lengths, backwards):
-    lists = sequences()
+    lists = [a_sequence(n) for n in range(3)]
     lists[0].insert(0, ["a", "b", "c", "d"])
     for other in lists[1:]:
         pull(other, lists[0])
@@ -125,7 +118,7 @@ def test_runs_inserted_at_the_same_place_at_once_do_not_mix(at, lengths, backwar
 
 @pytest.mark.parametrize("way", ["push", "unshift"])
 def test_positions_do_not_grow_with_the_list(way):
-    sequence = sequences(1)[0]
+    sequence = a_sequence()
     for n in range(1000):
         getattr(sequence, way)(n)
     sizes = {len(slot.slot) - 1 for slot in sequence.shown()}
@@ -134,7 +127,7 @@ def test_positions_do_not_grow_with_the_list(way):
 
 
 def test_inserting_into_a_run_adds_one_level_to_positions():
-    sequence = sequences(1)[0]
+    sequence = a_sequence()
     sequence.insert(0, list("0123456789"))
     for n in range(100):
         sequence.insert(5, [f"{n}"])  # always at the same place: they go on in front of a run
@@ -142,17 +135,16 @@ def test_inserting_into_a_run_adds_one_level_to_positions():
     assert longest == POSITION_BYTES_MIN + WAYPOINT_BYTES
 
 
-@given(st.binary(max_size=40))
-def test_only_valid_positions_are_accepted(data):
-    assert is_position(data) is (
-        len(data) in (14, 27, 40)
-        and data[-1:] == b"\x80"
-        and all(data[n] in (1, 255) for n in range(0, len(data) - 1, 13))
-    )
+def test_a_position_is_one_or_more_waypoints_and_an_end_mark():
+    left, right, end = b"\x01" + bytes(12), b"\xff" + bytes(12), b"\x80"
+    for data in (left + end, right + end, left + right + left + end):
+        assert is_position(data)
+    for data in (b"", end, left, left + b"\x81", left + end + end, left + bytes(13) + end):
+        assert not is_position(data)
 
 
 def test_a_text_is_edited_by_lines_and_other_lines_stay():
-    one, two, _ = lists = sequences()
+    one, two, _ = lists = [a_sequence(n) for n in range(3)]
     one.text("first\nsecond\nthird\n")
     pull_all(lists)
     one.text("FIRST\nsecond\nthird\n")
@@ -163,7 +155,7 @@ def test_a_text_is_edited_by_lines_and_other_lines_stay():
 
 
 @given(st.lists(st.integers(0, 9)), st.lists(st.integers(0, 9)))
-def test_differences_lead_from_one_text_to_the_other_and_name_no_equal_line_beside_them(old, new):
+def test_differences_turn_one_text_into_the_other_and_have_no_equal_ends(old, new):
     text = list(old)
     for start, stop, lines in reversed(found := differences(old, new)):
         text[start:stop] = lines
@@ -174,11 +166,11 @@ def test_differences_lead_from_one_text_to_the_other_and_name_no_equal_line_besi
         assert old[start:stop][-1:] != lines[-1:]
 
 
-def test_many_changes_of_a_text_are_found_at_once_and_only_so_many_are_made():
+def test_many_differences_are_found_and_too_many_new_lines_are_refused():
     """difflib took two seconds for them, and four times as many for twice as much."""
     old, new = ([f"{n}\n" for n in range(0, 100_000, step)] for step in (2, 3))
     assert len(differences(old, new)) == 16_667
-    sequence = sequences(1)[0]
+    sequence = a_sequence()
     sequence.text("first\nlast\n")
     with pytest.raises(UsageError, match="too many new lines: 10001"):
         sequence.text("first\n" + "x\n" * 10_001)
@@ -187,7 +179,7 @@ def test_many_changes_of_a_text_are_found_at_once_and_only_so_many_are_made():
 
 @given(st.text("ab\n", max_size=12), st.text("ab\n", max_size=12))
 def test_a_text_becomes_what_it_is_set_to(before, after):
-    sequence = sequences(1)[0]
+    sequence = a_sequence()
     assert sequence.text(before) == before
     assert sequence.text(after) == after
 
@@ -197,7 +189,7 @@ cells = st.tuples(st.sampled_from("rst"), st.sampled_from("fg"), st.integers(0, 
 
 @given(st.lists(cells | st.sampled_from("rst"), max_size=30))
 def test_a_doc_with_one_writer_is_a_dict_of_dicts(steps):
-    doc, plain = Doc("d", author(0)), dict[str, dict[str, int]]()
+    doc, plain = Doc("d", author(0)), {}
     for step in steps:
         if isinstance(step, str):
             assert doc.remove(step) is (plain.pop(step, None) is not None)

@@ -11,19 +11,18 @@ A clock that moves entry by entry, as in the ancestor, fails 112 of 336 such scr
 
 import itertools
 from collections import deque
+from functools import cache
 from typing import NamedTuple
 
 import pytest
 from support.scenes import NOW, a_map, drain, sessions, sync
 
-from scuttled.protocol.messages import Delta
 from scuttled.protocol.session import Session
 from scuttled.replica.change import TEXT, slot_of
 from scuttled.replica.update import Source, outranks, timestamp_of
 
 NODES = (0, 1, 2)
 ONE_RECORD = 2  # bytes: a frame then takes a single record
-Write = tuple[int, str]  # node, key
 
 
 class Frozen(NamedTuple):
@@ -34,7 +33,6 @@ class Frozen(NamedTuple):
     last: int
 
 
-World = tuple[Frozen, ...]
 EMPTY = (Frozen((), (), 0),) * len(NODES)
 
 
@@ -42,10 +40,7 @@ def thaw(frozen, node):
     model = a_map(node)
     records = [record for record, _ in frozen.log]
     sources = [source for _, source in frozen.log]
-    if records:
-        model.restore(list(range(len(records))), records, sources, dict(frozen.clock))
-    else:
-        model.clock.merge(frozen.clock)
+    model.restore(list(range(len(records))), records, sources, dict(frozen.clock))
     model.author.hlc.last = frozen.last
     return model
 
@@ -55,30 +50,29 @@ def freeze(model):
     return Frozen(tuple(sorted(model.clock.items())), log, model.author.hlc.last)
 
 
+@cache
 def exchanges(a, b, i, j):
-    """What b may become by a link from a that is cut at some point.
+    """Return all that b may become by a link from a that is cut at some point.
 
     The order of records within a session is free, so before the commit any of them may have come.
     """
     one, _ = sessions(thaw(a, i), thaw(b, j))
     frames = list(drain(one, ONE_RECORD))
-    for count in range(1, len(frames)):
-        for some in itertools.combinations(frames, count):
-            receiver = thaw(b, j)
-            _, two = sessions(thaw(a, i), receiver)
-            for delta in some:
-                if delta is not frames[-1] and delta.commit is None:
-                    two.receive_delta(delta, NOW)
-            yield freeze(receiver)
-    receiver = thaw(b, j)
-    _, two = sessions(thaw(a, i), receiver)
-    for delta in frames:
-        two.receive_delta(delta, NOW)
-        yield freeze(receiver)
+    early = [delta for delta in frames[:-1] if delta.commit is None]
+    arrivals = [some for n in range(len(early)) for some in itertools.combinations(early, n + 1)]
+    arrivals += [frames[: n + 1] for n in range(len(frames))]
+    results = set()
+    for deltas in arrivals:
+        _, two = sessions(thaw(a, i), thaw(b, j))
+        for delta in deltas:
+            two.receive_delta(delta, NOW)
+        results.add(freeze(two.model))
+    return results
 
 
+@cache
 def agree(a, b, i, j):
-    """Whether two survivors hold the same once they have said all."""
+    """Whether two survivors hold the same after a full exchange."""
     first, second = thaw(a, i), thaw(b, j)
     sync(first, second)
     return set(freeze(first).log) == set(freeze(second).log) and first.clock == second.clock
@@ -94,55 +88,40 @@ def truthful(frozen, history):
     return True
 
 
-class Search:
-    """Breadth-first over everything that can happen to one script of writes."""
+def successors(world, history, script):
+    """Yield the states after the next write of the script, or after one exchange."""
+    if len(history) < len(script):
+        node, key = script[len(history)]
+        model = thaw(world[node], node)
+        update = model.put(key, TEXT, b"v", 0)
+        after = (*world[:node], freeze(model), *world[node + 1 :])
+        yield after, (*history, (update.record, update.source))
+    for i, j in itertools.permutations(NODES, 2):
+        for became in exchanges(world[i], world[j], i, j):
+            yield (*world[:j], became, *world[j + 1 :]), history
 
-    def __init__(self):
-        self.states = 0
-        self._agree = {}
-        self._next = {}
 
-    def violation(self, script):
-        """What goes wrong in some state; "" if nothing does."""
-        start = (EMPTY, ())
-        seen, todo = {start}, deque([start])
-        while todo:
-            world, history = todo.popleft()
-            self.states += 1
-            if wrong := self._wrong(world, list(history)):
-                return wrong
-            for state in self._steps(world, history, script):
-                if state not in seen:
-                    seen.add(state)
-                    todo.append(state)
-        return ""
+def search(script):
+    """Check all states that a script of writes can lead to, and return their number."""
+    start = (EMPTY, ())
+    seen, todo = {start}, deque([start])
+    while todo:
+        world, history = todo.popleft()
+        for node in NODES:
+            assert truthful(world[node], history), f"{script}: the clock of node {node} lies"
+        for i, j in itertools.combinations(NODES, 2):
+            assert agree(world[i], world[j], i, j), f"{script}: {i} and {j} differ for ever"
+        new = set(successors(world, history, script)) - seen
+        seen |= new
+        todo += new
+    return len(seen)
 
-    def _wrong(self, world, history):
-        for node, frozen in enumerate(world):
-            if not truthful(frozen, history):
-                return f"the clock of node {node} lies"
-        for dead in NODES:
-            i, j = (node for node in NODES if node != dead)
-            key = (world[i], world[j], i, j)
-            if key not in self._agree:
-                self._agree[key] = agree(*key)
-            if not self._agree[key]:
-                return f"when node {dead} dies, {i} and {j} differ for ever"
-        return ""
 
-    def _steps(self, world, history, script):
-        if len(history) < len(script):
-            node, key = script[len(history)]
-            model = thaw(world[node], node)
-            update = model.put(key, TEXT, b"v", 0)
-            after = (*world[:node], freeze(model), *world[node + 1 :])
-            yield after, (*history, (update.record, update.source))
-        for i, j in itertools.permutations(NODES, 2):
-            pair = (world[i], world[j], i, j)
-            if pair not in self._next:
-                self._next[pair] = list(exchanges(*pair))
-            for became in self._next[pair]:
-                yield (*world[:j], became, *world[j + 1 :]), history
+@pytest.fixture(autouse=True)
+def _empty_caches():
+    yield
+    exchanges.cache_clear()
+    agree.cache_clear()
 
 
 def scripts(length):
@@ -158,11 +137,8 @@ def scripts(length):
 )
 def test_every_clock_is_truthful_and_survivors_agree(length, every):
     """For one script in `every`."""
-    search = Search()
     for script in itertools.islice(scripts(length), None, None, every):
-        wrong = search.violation(script)
-        assert not wrong, f"{script}: {wrong}"
-    assert search.states > length
+        assert search(script) > length
 
 
 class CommitsTooEarly(Session):
@@ -170,14 +146,10 @@ class CommitsTooEarly(Session):
 
     def next_delta(self, bytes_max, now):
         delta = super().next_delta(bytes_max, now)
-        if delta is None:
-            return None
-        clock = dict(self.model.clock.items())
-        return Delta(delta.model, delta.round, delta.runs, delta.cursor, clock)
+        return delta and delta._replace(commit=self.model.clock.copy_times())
 
 
 def test_the_search_finds_a_commit_that_comes_too_early(monkeypatch):
     monkeypatch.setattr("support.scenes.Session", CommitsTooEarly)
-    search = Search()
-    found = (search.violation(script) for length in (2, 3) for script in scripts(length))
-    assert any("lies" in wrong for wrong in found)
+    with pytest.raises(AssertionError, match="lies"):
+        list(map(search, scripts(2)))

@@ -1,4 +1,4 @@
-"""Who is a member, whatever was said by whom, and in whatever order and pieces it was heard.
+"""Who is a member, for any statements of any nodes, received in any order and pieces.
 
 Keys are those of the simulator, whose signatures cost nothing.
 """
@@ -13,7 +13,7 @@ from support.scenes import EVER, WALL
 from scuttled.errors import RemoteProtocolError
 from scuttled.replica.change import CLEAR, DELETED, JSON, OWN, make_change, parse
 from scuttled.replica.rejoin import Rejoin, Rejoined, rejoin
-from scuttled.replica.update import STAMP_BYTES, Source, stamp
+from scuttled.replica.update import stamp
 from scuttled.replica.version_vector import Clock
 from scuttled.simulation.history import members_by
 from scuttled.simulation.network import KeyIssuer
@@ -21,16 +21,10 @@ from scuttled.trust.trust import KEYS, KINDS, read_statement
 
 NODES = 5
 
-Step = tuple[str, int, int]  # what: a kind of statement, or hear; by whom; of whom
-
-steps = st.lists(
-    st.tuples(
-        st.sampled_from([*KINDS, "admit", "hear", "hear", "hear"]),
-        st.integers(0, NODES - 1),
-        st.integers(0, NODES - 1),
-    ),
-    max_size=60,
-)
+# A node publishes a statement about another one, or receives all statements that the other has.
+actions = st.sampled_from([*KINDS, "admit", "hear", "hear", "hear"])
+numbers = st.integers(0, NODES - 1)
+steps = st.lists(st.tuples(actions, numbers, numbers), max_size=60)
 
 
 def statements(node):
@@ -41,7 +35,7 @@ def statements(node):
 
 
 def played(story):
-    """Nodes to which all of that has happened, of whom each step was looked at."""
+    """Play the steps, check the acting node after each, and return all nodes."""
     locksmith = KeyIssuer()
     nodes = [Keyed(number, locksmith.make_keyring) for number in range(NODES)]
     held = [{} for _ in nodes]
@@ -56,7 +50,7 @@ def played(story):
         assert held[by].items() <= now.items(), "a statement was taken back, or altered"
         assert node.trust.members == members_by(node.key, now)
         expelled = {key for key in node.trust.known if node.trust.is_expelled(key)}
-        assert out[by] <= expelled, "somebody was un-expelled"
+        assert out[by] <= expelled, "an expulsion was undone"
         held[by], out[by] = now, expelled
     return nodes
 
@@ -77,7 +71,7 @@ def test_members_follow_from_the_statements_and_all_nodes_agree_on_them(story, o
 
 
 @given(steps, st.data())
-def test_no_record_that_a_peer_makes_up_moves_a_statement(story, data):
+def test_a_forged_record_changes_no_statement(story, data):
     """Altered, deleted, to expire, or in place of another: it is refused, or is what was said."""
     nodes = played([("admit", 0, 1), ("join", 1, 0), ("expel", 1, 2), *story])
     node = nodes[0]
@@ -85,12 +79,11 @@ def test_no_record_that_a_peer_makes_up_moves_a_statement(story, data):
     before, members = statements(node), node.members()
     update = data.draw(st.sampled_from(list(node.rows.history(Clock()))))
     slot = parse(update.record, update.source)
-    liar = Source(data.draw(st.sampled_from(nodes)).node.author.source)
+    liar = data.draw(st.sampled_from(nodes)).node.author.source
     at = data.draw(st.integers(0, len(slot.payload) - 1))
     altered = slot.payload[:at] + data.draw(st.binary(max_size=3)) + slot.payload[at + 1 :]
     other = data.draw(st.sampled_from(sorted(before))).encode()
     late = stamp(data.draw(st.sampled_from([update.timestamp, (WALL + 10**6) << 12])))
-    assert len(late) == STAMP_BYTES
     for change in (
         make_change(slot.slot, JSON, altered),
         make_change(slot.slot, DELETED, b""),
@@ -104,20 +97,18 @@ def test_no_record_that_a_peer_makes_up_moves_a_statement(story, data):
         held = statements(node)
         assert held.keys() == before.keys()
         assert node.trust.members == members
-        assert all(
-            node.keyring.check(said.signer, said.signature, said.signed) for said in held.values()
-        )
+        assert all(node.keyring.check(s.signer, s.signature, s.signed) for s in held.values())
 
 
 @given(steps)
-def test_a_reset_by_a_peer_takes_no_statement(story):
+def test_a_reset_loses_no_statement(story):
     """Whatever state it is that takes the place of ours."""
     nodes = played(story)
     node, peer = nodes[0], nodes[1]
     before, out = statements(node), {k for k in node.trust.known if node.trust.is_expelled(k)}
     for mode in Rejoin:
         whole = node.rows.blank()
-        whole.receive([(Source(u.source), [u.record]) for u in peer.rows.history(Clock())], EVER)
+        whole.receive([(u.source, [u.record]) for u in peer.rows.history(Clock())], EVER)
         rejoin(node.rows, whole, node.node.author, mode, Rejoined(KEYS, "peer", WALL))
         node.trust.restore(WALL)
         assert before.keys() <= statements(node).keys()
