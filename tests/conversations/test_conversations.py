@@ -23,20 +23,22 @@ from support.scenes import (
     Line,
     a_keyed_node,
     a_node,
+    at,
+    decoded,
     default,
+    delete,
     node_id,
     put,
+    receive,
     record,
     save,
-    source,
     write,
 )
 
 from scuttled.errors import RemoteProtocolError
 from scuttled.membership.membership import MEMBERS
 from scuttled.membership.queries import Inquiry
-from scuttled.protocol import codec
-from scuttled.protocol.codec import Frames, encode
+from scuttled.protocol.codec import encode
 from scuttled.protocol.handshake import Channel, Ends
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import (
@@ -54,14 +56,13 @@ from scuttled.protocol.messages import (
     PaceMessage,
     Ping,
     Pong,
-    Proof,
     Query,
     Reset,
     Response,
     Tell,
 )
-from scuttled.replica.change import DELETED, TEXT, parse
-from scuttled.replica.update import NODE_ID_BYTES, STAMP_BYTES, Instant, Stamp, stamp, timestamp_of
+from scuttled.replica.change import DELETED, parse
+from scuttled.replica.update import NODE_ID_BYTES, timestamp_of
 from scuttled.trust.invitations import SECRET_BYTES
 from scuttled.trust.trust import KEYS
 
@@ -74,7 +75,7 @@ REWRITE = os.environ.get("REWRITE") == "1"
 
 
 def met(one, two):
-    """Two nodes that are heard from the first word on, until neither has anything to say."""
+    """Return the conversation of two nodes from HELLO on, until both are idle."""
     talk = Conversation(one, two)
     talk.talk()
     return talk
@@ -84,7 +85,7 @@ def linked(one=None, two=None):
     """Two nodes that have met, and have acknowledged all they were sent."""
     talk = met(one or a_node(1), two or a_node(2))
     talk.at(0.05, "")
-    talk.unheard()
+    talk.skip_beginning()
     talk.tell("The link is up, and both have all there is.")
     return talk
 
@@ -110,9 +111,8 @@ def catching_up():
         write(one, "counter", str(n))
     for n in range(8):
         write(one, f"large{n}", "x" * 20_000)
-    talk.tell("It breaks. n1 writes 40 times to one key, 8 large values, and dials again.")
     talk.dial()
-    talk.talk()
+    talk.then("It breaks. n1 writes 40 times to one key, 8 large values, and dials again.")
     return talk
 
 
@@ -140,9 +140,7 @@ def slow_reader():
 
 def deletion():
     talk = linked(with_keys(1, k="1", j="2"))
-    one = talk.nodes[0]
-    default(one).discard("k", WALL)
-    one.accepted(default(one))
+    delete(talk.nodes[0], "k")
     talk.then("n1 deletes k.")
     talk.at(0.1, "50 ms later acknowledgements are due.")
     return talk
@@ -150,14 +148,12 @@ def deletion():
 
 def reset_and_rejoin():
     one, two = with_keys(1, mine="1"), with_keys(2, k="2", gone="3")
-    default(two).discard("gone", WALL)
-    two.accepted(default(two))
+    delete(two, "gone")
     default(two).floor.merge(default(two).clock.items())
     talk = met(one, two)
     talk.line.hang_up()
-    talk.tell("n1 dials again.")
     talk.dial()
-    talk.talk()
+    talk.then("n1 dials again.")
     return talk
 
 
@@ -168,10 +164,9 @@ def twin():
 def twin_of_a_third():
     one, two = copied(1), a_node(2)
     talk = linked(one, two)
-    talk.tell("The node whose state n1 has dials n2.")
     third = Line(a_node(1), two)
     third.settle()
-    talk.talk()
+    talk.then("The node whose state n1 has dials n2.")
     assert third.up
     return talk
 
@@ -191,7 +186,7 @@ def a_newer_peer():
     talk = Conversation(a_node(1), a_node(2))
     talk.speak(0)
     hello = talk.nodes[1].hello(NOW)._replace(newest=9, features=("rates", "colours"))
-    talk.says(1, with_more_fields(codec.encode(hello)))
+    talk.says(1, with_more_fields(encode(hello)))
     talk.speak(0)
     talk.says(1, Bye(99, "for a reason of a later version"))
     return talk
@@ -281,7 +276,7 @@ def a_lazy_link():
 def no_common_protocol():
     talk = Conversation(a_node(1), a_node(2))
     talk.speak(0)
-    talk.says(1, codec.encode(talk.nodes[1].hello(NOW)._replace(oldest=2, newest=3)))
+    talk.says(1, talk.nodes[1].hello(NOW)._replace(oldest=2, newest=3))
     talk.speak(0)
     return talk
 
@@ -310,17 +305,15 @@ def flow_control():
 def goodbye():
     talk = linked()
     write(talk.nodes[0], "k", "1")
-    talk.tell("n1 writes k, and stops before it is sent.")
     talk.line.links[0].close(Code.LEAVING, "n1 stops")
-    talk.talk()
+    talk.then("n1 writes k, and stops before it is sent.")
     return talk
 
 
 def enough_links():
     talk = linked()
-    talk.tell("n2 can do without this link.")
     talk.line.links[1].close_unneeded("n2 has enough links")
-    talk.talk()
+    talk.then("n2 can do without this link.")
     return talk
 
 
@@ -333,9 +326,7 @@ def clocks_too_far_apart():
 
 def the_future():
     talk = linked()
-    one = talk.nodes[0]
-    default(one).put("ahead", TEXT, b"1", WALL + 64_000)
-    one.accepted(default(one))
+    write(talk.nodes[0], "ahead", "1", WALL + 64_000)
     talk.then("n1 writes a key that is stamped 64 s ahead.")
     talk.at(3.0, "It lies more than 60 s ahead for another second.")
     talk.at(4.5, "By now it lies less than 60 s ahead.")
@@ -363,7 +354,7 @@ def nonsense():
 def verify():
     talk = linked(with_keys(1, k="1"), with_keys(2, j="2"))
     model = default(talk.nodes[1])
-    model.receive([(source(7), [record("odd")])], stamp(2**62))
+    receive(model, record("odd"), by=7)
     talk.line.links[1].exchange.sessions[model.name].cursor = model.log.end  # it is never sent
     talk.tell("By some fault n2 holds a key that no clock tells of. n1 is asked to check.")
     one, two = talk.nodes
@@ -383,10 +374,9 @@ def a_query():
     held = Inquiry(one.queries, cut={"default": times})
     held.pursue(NOW, [node_id(2)])
     talk.talk()
-    talk.tell("n2 has that on disk. Then it is asked for its clocks, as far as they are others.")
     far = Inquiry(one.queries, digests={"default": b"another!"})
     far.pursue(NOW, [node_id(2)])
-    talk.talk()
+    talk.then("n2 has that on disk. Then it is asked for its clocks, as far as they are others.")
     return talk
 
 
@@ -407,18 +397,15 @@ def test_two_nodes_send_what_the_file_shows(name):
 class Conversation:
     """What two nodes say to each other, as it is said."""
 
-    def __init__(self, one, two, now=NOW):
+    def __init__(self, one, two):
         self.nodes = (one, two)
-        self.now = now
+        self.now = NOW
         self._lines = [_row("n1", "n2 (was dialled)"), _row("-" * COLUMN, "-" * COLUMN)]
         self.dial()
 
     def dial(self):
         """A new connection, whatever became of the one before."""
         self.line = Line(*self.nodes, now=self.now)
-        self._frames = (Frames(), Frames())
-        for frames in self._frames:
-            frames.trust()
 
     @property
     def text(self):
@@ -434,23 +421,21 @@ class Conversation:
         self.tell(words)
         self.talk()
 
-    def unheard(self):
+    def skip_beginning(self):
         """Leave out what was said up to now."""
         del self._lines[2:]
 
     def at(self, mono_s, words):
         """So much time has passed since the beginning: timers are due, and both talk."""
-        self.now = Instant(mono_s, WALL + int(mono_s * 1000))
+        self.now = at(mono_s)
         self.tell(words)
         for link in self.line.links:
             link.tick(self.now)
         self.talk()
 
-    def says(self, end, *messages):
-        """As if that end had said so, which is played by hand."""
-        for message in messages:
-            data = message if isinstance(message, bytes) else encode(message)
-            self._hear(end, data)
+    def says(self, end, message):
+        """Deliver a message or a frame as if that end had sent it."""
+        self._hear(end, message if isinstance(message, bytes) else encode(message))
 
     def talk(self):
         """Until neither has anything to say; what is to be saved is saved at once."""
@@ -469,7 +454,7 @@ class Conversation:
         return bool(data)
 
     def _hear(self, end, data):
-        for message in self._frames[end].feed(data):
+        for message in decoded(data):
             said = self._named(_shown(message))
             words = wrap(said, COLUMN, subsequent_indent="  ", break_on_hyphens=False)
             self._lines += [_row("", line) if end else _row(line, "") for line in words]
@@ -504,8 +489,6 @@ def _shown(message):
             return _hello(message)
         case Join():
             return "JOIN: the secret of an invitation"
-        case Proof():
-            return "PROOF of a key, by its signature of the certificate shown"
         case ClockMessage():
             return _clock(message)
         case Delta(model, round_, runs, cursor, commit, hurry):
@@ -520,7 +503,7 @@ def _shown(message):
         case PaceMessage(eager):
             return f"PACE {'now' if eager else 'later'}"
         case Ping(_, _, clocks, flows):
-            return f"PING{_hash(clocks)}{_flows(flows)}"
+            return f"PING{', a hash over all clocks' if clocks else ''}{_flows(flows)}"
         case Pong(_, _, flows):
             return f"PONG{_flows(flows)}"
         case Ask(number, model, _, buckets):
@@ -579,7 +562,7 @@ def _runs(model, runs):
 
 def _record(model, who, record):
     slot = parse(record, who)
-    written = f"{_source(who)}{_time(timestamp_of(Stamp(record[:STAMP_BYTES])))}"
+    written = f"{_source(who)}{_time(timestamp_of(record))}"
     key = _key(slot.slot)
     if slot.kind == DELETED:
         return f"{written} del {key}"
@@ -620,10 +603,6 @@ def _times(times):
 
 def _list(words):
     return " ".join(["{", *words, "}"]).replace("{ ", "{").replace(" }", "}")
-
-
-def _hash(clocks):
-    return ", a hash over all clocks" if clocks else ""
 
 
 def _flows(flows):

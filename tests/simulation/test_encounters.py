@@ -40,11 +40,7 @@ KEPT = [
     (Futures, 27, "a node with a model that had been dropped did not start again"),
     (Futures, 363, "a CLOCK that was held back counted as sent, so nothing followed it"),
     (Futures, 4429, "a clock that went back by half a second looked like a state that was reset"),
-    (
-        Futures,
-        13521,
-        "a value came back over one that replaced it, as that was stamped lower again",
-    ),
+    (Futures, 13521, "a value came back, as the one that replaced it was stamped lower again"),
     (Futures, 11969, "the same, between five nodes"),
     (Futures, 6453, "the same, after an older value of another node had shown"),
     (Futures, 4999, "an update was stamped lower than the clock that was to cover it"),

@@ -47,15 +47,13 @@ def run_all(seeds, faults=None):
         Trial(seed, faults=faults).run()
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_daemons_converge_after_faults(seed):
-    Trial(seed).run()
+def long_blocks(*starts):
+    return [pytest.param(range(start, start + 100), marks=pytest.mark.long) for start in starts]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("block", [0, *range(10_000, 12_000, 100)])
-def test_daemons_converge_with_many_more_seeds(block):
-    run_all(range(block, block + 100))
+@pytest.mark.parametrize("seeds", [range(2), *long_blocks(0, *range(10_000, 12_000, 100))])
+def test_daemons_converge_after_faults(seeds):
+    run_all(seeds)
 
 
 def test_daemons_converge_with_all_faults():
@@ -83,10 +81,7 @@ LIMITS = [
 ]
 
 
-@pytest.mark.parametrize(
-    "seeds",
-    [range(2), *(pytest.param(range(s, s + 100), marks=pytest.mark.long) for s in (2, 102))],
-)
+@pytest.mark.parametrize("seeds", [range(2), *long_blocks(2, 102)])
 def test_daemons_converge_with_tiny_limits(seeds, monkeypatch):
     for limit in LIMITS:
         monkeypatch.setattr(*limit)

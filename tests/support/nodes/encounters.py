@@ -19,11 +19,11 @@ from scuttled.protocol.messages import Code
 from scuttled.replica.change import CLEAR, TEXT
 from scuttled.replica.hlc import Author
 from scuttled.replica.rejoin import Rejoin
-from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, make_source, timestamp_of
+from scuttled.replica.update import TICKS_PER_MS, Instant, make_source, timestamp_of
 from scuttled.simulation.history import History, Violation, Witness
 from scuttled.simulation.world import EPOCH_MS
 from support.nodes import MemoryDisk
-from support.scenes import Line
+from support.scenes import Line, node_id
 
 SKEW_MS = 2000  # largest error of a clock
 FORGET_AFTER_MS = 40_000
@@ -39,7 +39,7 @@ class Walker:
         self.stored = stored
         self.settings = settings
         self.keeps_hlc = keeps_hlc  # on its disk, so that it never goes back at a restart
-        self.disk = MemoryDisk(NodeId(bytes([number]) * 8))
+        self.disk = MemoryDisk(node_id(number))
         self.offset_ms = rng.randint(-SKEW_MS, SKEW_MS)
         self.resets = 0  # in earlier runs
         self.unsaved = []  # what a kill would undo, for the checks at the end
@@ -238,13 +238,11 @@ class Encounters:
                 self._tend(walker)
             for pair in combinations([walker.number for walker in self.there], 2):
                 self._connect(*pair)
-                if pair in self.wires:
-                    self._settle(pair)
+                self._settle(pair)
             self._check()
 
     def _converge(self):
         """Let all nodes meet until they are equal, and return what they show."""
-        differences = []
         for _ in range(self.rounds_max):
             self._all_meet()
             differences = self._differences()
@@ -386,7 +384,7 @@ class Meetings(Encounters):
         """Forget a member, like `scuttled forget`. Members with a link cannot be forgotten."""
         node = walker.node
         known = [m.node_id for m in node.members.others(self._now(walker).wall_ms)]
-        away = [node_id for node_id in known if node_id not in node.links]
+        away = [other for other in known if other not in node.links]
         if away:
             node.members.forget(self.rng.choice(away), self._now(walker).wall_ms)
             node.accepted(node.members.model)
@@ -458,7 +456,7 @@ class Futures(Encounters):
         count = rng.choice((2, 3, 3, 4, 5))
         self.rare = rng.random() < 0.5  # no drops, deaths or deletions
         self.barely = self.rare and rng.random() < 0.1
-        self.said = []
+        self.writes = []
         self.drops = 0
         self.cures = 0
         self.over = False  # no further fault occurs
@@ -548,9 +546,9 @@ class Futures(Encounters):
             return
         future = update.timestamp // TICKS_PER_MS - self._true_ms() > AHEAD_MS
         rank = (update.timestamp, update.source)
-        said = Write(key, value, walker.number, future, rank, bool(ttl_ms))
-        self.said.append(said)
-        walker.unsaved.append(said)
+        write = Write(key, value, walker.number, future, rank, bool(ttl_ms))
+        self.writes.append(write)
+        walker.unsaved.append(write)
         walker.node.accepted(model)
         if rng.random() < 0.8:
             self._save(walker)
@@ -571,9 +569,9 @@ class Futures(Encounters):
             if abs(walker.offset_ms) > AHEAD_MS:
                 # Its clock is wrong, as most of those it has seen were. So it has taken back
                 # correct updates.
-                self.said = [
+                self.writes = [
                     one._replace(spoilt=one.spoilt or one.writer == walker.number)
-                    for one in self.said
+                    for one in self.writes
                 ]
             if self.rng.random() < 0.2 and not self.over:
                 return  # a kill may come before the result is on disk
@@ -587,7 +585,7 @@ class Futures(Encounters):
         walker.resets += len(walker.node.replaced.resets)
         walker.begin(self._now(walker))
         lost = set(walker.unsaved)
-        self.said = [said for said in self.said if said not in lost]
+        self.writes = [one for one in self.writes if one not in lost]
         self.history.forget_lost(walker.node.models, name, walker.node.author.source)
         self._watch(walker)
 
@@ -601,9 +599,9 @@ class Futures(Encounters):
         if self.resets or self.drops:
             return
         for key in self.keys:
-            said = [said for said in self.said if said.key == key]
-            if said and not any(one.lease or one.spoilt for one in said):
-                self._check_key(said, shown.get(key, b""))
+            writes = [one for one in self.writes if one.key == key]
+            if writes and not any(one.lease or one.spoilt for one in writes):
+                self._check_key(writes, shown.get(key, b""))
 
     def _leftover(self, walker):
         """Describe a clock or floor in the future, or an update that the clock does not cover."""
@@ -618,17 +616,17 @@ class Futures(Encounters):
             return ""
         return f"the clock of n{walker.number} does not cover its log"
 
-    def _check_key(self, said, value):
-        future = {one.value for one in said if one.future}
-        sane = [one for one in said if not one.future and one.writer not in self.dead]
+    def _check_key(self, writes, value):
+        future = {one.value for one in writes if one.future}
+        sane = [one for one in writes if not one.future and one.writer not in self.dead]
         last = max(sane, key=lambda one: one.rank, default=None)
         if not future and last is not None and not self.dead:
             assert value == last.value, f"{last} is lost, {value!r} shows"
-        latest = said[-1]
+        latest = writes[-1]
         if latest.value and latest.future and latest.writer not in self.dead:
             assert value in future, f"{latest} is lost, {value!r} shows"
-        for at, one in enumerate(said):
-            again = [other for other in said[at + 1 :] if other.writer == one.writer]
+        for at, one in enumerate(writes):
+            again = [other for other in writes[at + 1 :] if other.writer == one.writer]
             if one.value and one.value == value and again and one.writer not in self.dead:
                 raise AssertionError(f"{value!r} came back over {again[-1]}")
 
@@ -658,5 +656,5 @@ class SharedFutures(Futures):
         if self.rng.random() < 0.7:
             self._all_meet()
 
-    def _check_key(self, said, value):
+    def _check_key(self, writes, value):
         """Allow any value: clocks that are ahead again can bring old ones back (clock_repair)."""
