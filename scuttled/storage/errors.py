@@ -59,15 +59,20 @@ def check_intact(holds: bool, path: Path, what: str) -> None:
         raise Damaged("can't read", path, f"corrupt data in {what}")
 
 
+def disk_error(path: Path, attempt: str, error: OSError) -> DiskError:
+    """Return the DiskError for an error of a system call."""
+    if error.errno in (ENOSPC, EDQUOT):
+        return Full(path, attempt)
+    return DiskError(attempt, path, error.strerror or str(error))
+
+
 @contextmanager
 def disk_errors(path: Path, attempt: str) -> Iterator[None]:
     """Convert errors of the disk to DiskError, and keep their message."""
     try:
         yield
     except OSError as error:
-        if error.errno in (ENOSPC, EDQUOT):
-            raise Full(path, attempt) from error
-        raise DiskError(attempt, path, error.strerror or str(error)) from error
+        raise disk_error(path, attempt, error) from error
     except UnicodeDecodeError as error:  # SQLite's message contains a damaged name
         raise Damaged(attempt, path, "corrupt data in a table") from error
     except sqlite3.Error as error:

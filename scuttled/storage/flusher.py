@@ -140,7 +140,8 @@ class Flusher:
             self._began_s = self.environment.turn.clock()
             # After an fsync the worker rings: the event loop never waits for one.
             self._patience_s = 0.0 if self.storage.sync == "full" else PATIENCE_S
-            self._worker.start(partial(self.storage.journal.append, self._batch, self._file))
+            journal = self.storage.journal
+            self._worker.start(partial(journal.append, journal.encode(self._batch), self._file))
         return True
 
     def _journal_is_idle(self) -> bool:

@@ -30,6 +30,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 from struct import Struct
 from typing import NamedTuple
@@ -41,7 +42,7 @@ from scuttled.replica.checkpoint import Batch, SavedModel, Updates
 from scuttled.replica.storage_cursor import Marks
 from scuttled.replica.update import Source
 from scuttled.storage.directory import JOURNAL
-from scuttled.storage.errors import disk_errors
+from scuttled.storage.errors import disk_error, disk_errors
 from scuttled.storage.log_tables import divided
 from scuttled.whole_file import sync_folder
 
@@ -103,24 +104,42 @@ class Journal:
         self.bytes = sum(journal_path(folder, file).stat().st_size for file in _files(folder))
         self._descriptor = -1
         self._path = folder  # of the open file
+        self._pack = msgpack.Packer().pack
 
-    def append(self, batch: Batch, file: int) -> None:
-        """Append a batch to the file with that number.
+    def encode(self, batch: Batch) -> Iterator[bytes]:
+        """Return the frames of a batch, for the next `append`.
+
+        The first one is made at once, and the others when they are written. So a small batch costs
+        the thread of the journal little more than its system call: the caches of its processor are
+        cold. A large batch costs the caller one frame.
+        """
+        frames = self._frames(batch)
+        return chain((next(frames),), frames)
+
+    def _frames(self, batch: Batch) -> Iterator[bytes]:
+        for number, fields in enumerate(_contents(batch), self._number):
+            content = self._pack(fields)
+            head = _HEAD.pack(len(content), number % NUMBERS, crc32(content))
+            yield b"".join((head, _CHECK.pack(crc32(head)), content))
+
+    def append(self, frames: Iterator[bytes], file: int) -> None:
+        """Append what `encode` has returned to the file with that number.
 
         After a StorageError nothing of it counts. If the file is open by then, it may end with a
         part of it, so what comes next belongs into another one.
         """
-        number = self._number
-        with disk_errors(self._path, "can't write"):
+        count = 0
+        try:
             if file != self.file:
                 self._begin(file)
-            for content in _contents(batch):
-                head = _HEAD.pack(len(content), number, crc32(content))
-                self._write(b"".join((head, _CHECK.pack(crc32(head)), content)))
-                number = (number + 1) % NUMBERS
+            for frame in frames:
+                self._write(frame)
+                count += 1
             if self._sync:
                 os.fdatasync(self._descriptor)
-        self._number = number
+        except OSError as error:
+            raise disk_error(self._path, "can't write", error) from error
+        self._number += count
 
     def _begin(self, file: int) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
@@ -159,7 +178,7 @@ class Journal:
 # --- frames ---
 
 
-def _contents(batch: Batch) -> Iterator[bytes]:
+def _contents(batch: Batch) -> Iterator[tuple[object, ...]]:
     """Yield the contents of the frames of a batch."""
     models: list[tuple[object, ...]] = []
     size = 0
@@ -169,14 +188,14 @@ def _contents(batch: Batch) -> Iterator[bytes]:
             for positions, sources, records in divided(updates) if updates.records else ():
                 if size >= FRAME_BYTES:
                     models.append((model.name, model.data_type, (), None, runs))
-                    yield msgpack.packb((True, batch.hlc, models))
+                    yield True, batch.hlc, models
                     models, runs, size = [], [], 0
                 listed = None if isinstance(positions, range) else positions
                 runs.append((positions[0], listed, sources, records))
                 size += sum(map(len, records))
         # The clock comes with the last updates of its model.
         models.append((model.name, model.data_type, model.times, model.marks, runs))
-    yield msgpack.packb((False, batch.hlc, models))
+    yield False, batch.hlc, models
 
 
 def _parse(content: bytes) -> tuple[bool, list[Frame]]:

@@ -1,4 +1,5 @@
 import random
+from operator import length_hint
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from scuttled.errors import StorageError
 from scuttled.replica.checkpoint import Batch, ModelBatch, Updates
 from scuttled.replica.storage_cursor import Marks
 from scuttled.storage.journal import (
+    FRAME_BYTES,
     NUMBERS,
     Frame,
     Journal,
@@ -56,7 +58,7 @@ def append(folder, frame, file, *batches):
     """Write batches like a daemon that starts with these numbers of frame and file."""
     journal = Journal(folder, frame, sync=False)
     for each in batches:
-        journal.append(each, file)
+        journal.append(journal.encode(each), file)
     journal.close()
 
 
@@ -69,7 +71,7 @@ def written(tmp_path):
     for file in (3, 4, 5):
         for _ in range(3):
             batches.append(batch(len(batches) * 100, rng, pieces=rng.randrange(1, 4)))
-            journal.append(batches[-1], file)
+            journal.append(journal.encode(batches[-1]), file)
             ends.append((file, journal_path(tmp_path, file).stat().st_size))
     journal.close()
     return batches, ends
@@ -97,12 +99,12 @@ def test_what_is_appended_while_old_files_are_deleted_is_counted(tmp_path, monke
     journal = Journal(tmp_path, 0, sync=False)
     rng = random.Random(1)
     for file in (0, 1):
-        journal.append(batch(0, rng), file)
+        journal.append(journal.encode(batch(0, rng)), file)
     stat = Path.stat
 
     def append_and_stat(path, **options):
         if path.name == "journal.0":
-            journal.append(batch(100, rng), 1)
+            journal.append(journal.encode(batch(100, rng)), 1)
         return stat(path, **options)
 
     with monkeypatch.context() as patch:
@@ -166,3 +168,12 @@ def test_a_missing_file_is_damage(tmp_path, written):
 def test_a_missing_folder_is_a_storage_error(tmp_path):
     with pytest.raises(StorageError, match="can't write"):
         append(tmp_path / "gone", 0, 1, batch(0, random.Random(1)))
+
+
+def test_only_the_first_frame_of_a_large_batch_is_made_before_it_is_appended(tmp_path):
+    piece = Updates([0], [A], [bytes(FRAME_BYTES)])
+    pieces = iter([piece] * 3)
+    large = Batch([ModelBatch("m", "map", pieces, [], 3, 1)], 1)
+    frames = Journal(tmp_path, 0, sync=False).encode(large)
+    assert length_hint(pieces) == 1, "the second piece did not fit"
+    assert len(list(frames)) == 3

@@ -39,7 +39,9 @@ def cuts(directory, level, rng, count=6):
             for _ in range(rng.choice((1, 3, 100))):
                 write(node, f"k{rng.randrange(300)}", str(rng.random()))
             size = storage.journal.bytes
-            storage.journal.append(batch := node.durability.for_journal(), file)
+            storage.journal.append(
+                storage.journal.encode(batch := node.durability.for_journal()), file
+            )
             node.durability.note_in_journal(batch)
             states.append(state(default(node)))
         copy = directory.with_name(f"copy{number}")
