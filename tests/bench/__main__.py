@@ -12,6 +12,7 @@ import argparse
 import subprocess
 import sys
 from collections import defaultdict
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
@@ -19,22 +20,41 @@ from common import cpu_s, memory_bytes, one_core, show, timed, wait
 from contestants import CONTESTANTS, missing
 from growth import draw, measure_growth
 
-WRITES = 1000  # one by one
+WRITES = 2000  # one by one
+TURN = 200  # of these, before the next contestant writes
 KEYS = 100_000
 STARTS = 15  # of a command
 
 
-def latency_us(contestant):
-    """Return the median time from a write on A until a watcher on B has it."""
-    with contestant() as pair:
-        pair.link()
-        arrives = pair.follow()
+def latencies_us(contestants, follow="follow"):
+    """Return the median time from a write on A until a watcher on B has it, by contestant.
 
-        def write(i):
-            pair.write(i)
-            arrives(i)
+    The speed of a machine changes within seconds, so all run at once and take short turns.
+    """
+    took = defaultdict(list)
+    with ExitStack() as running:
+        pairs = {name: running.enter_context(each()) for name, each in contestants.items()}
+        for pair in pairs.values():
+            pair.link()
+        arrives = {name: getattr(pair, follow, pair.follow)() for name, pair in pairs.items()}
 
-        return median(timed(write, i) for i in range(WRITES)) * 1e6
+        def write(name, i):
+            pairs[name].write(i)
+            arrives[name](i)
+
+        for first in range(0, WRITES, TURN):
+            for name in pairs:
+                took[name] += [timed(write, name, i) for i in range(first, first + TURN)]
+    return {name: median(times) * 1e6 for name, times in took.items()}
+
+
+def measure_single_writes(contestants):
+    """Yield the name of each figure, and its value by contestant."""
+    what = "set on A, until B's watcher has it"
+    yield what, latencies_us(contestants, "follow_unsaved")
+    yield "... once B has saved it", latencies_us(contestants)
+    with one_core():
+        yield "... on one core", latencies_us(contestants)
 
 
 def until_all_are_there_s(pair, work, *args):
@@ -49,11 +69,6 @@ def until_all_are_there_s(pair, work, *args):
 
 def measure(contestant):
     """Yield each figure with its name and its unit."""
-    what = "set on A, until B's watcher has it"
-    yield what, "us", latency_us(contestant)
-    with one_core():
-        yield f"{what}; one core", "us", latency_us(contestant)
-
     with contestant() as pair:
         pair.link()
         before = [cpu_s(pid) for pid in pair.pids()]
@@ -91,6 +106,9 @@ def compare(rounds):
             found[name] = defaultdict(list)
     names = list(found)
     for number in range(rounds):
+        for what, figures in measure_single_writes({name: CONTESTANTS[name] for name in names}):
+            for name, figure in figures.items():
+                found[name][what, "us"].append(figure)
         for name in names:
             print(f"round {number + 1} of {rounds}: {name}", file=sys.stderr, flush=True)
             for what, unit, figure in measure(CONTESTANTS[name]):

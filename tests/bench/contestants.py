@@ -16,6 +16,8 @@ from common import LONG_S, fleet, key, value, wait
 from support.commands import SCUTTLED
 from support.fleet import free_port
 
+from scuttled.client.rows import ChangeRow
+
 
 class Pair:
     """Two empty nodes, A and B. B does not follow A before `link()`. Subclasses also have
@@ -76,6 +78,18 @@ class Scuttled(Pair):
             while next(changes).key != wanted:
                 pass
 
+        return arrives
+
+    def follow_unsaved(self):
+        """Like `follow`, but by a watch without `durable`, which does not wait for B's disk."""
+        parts = self._b.stream("watch", live=True)
+
+        def arrives(i):
+            wanted = key(i)
+            while not any(ChangeRow.of(row).key == wanted for row in next(parts)):
+                pass
+
+        next(parts)  # the watch has begun
         return arrives
 
     def write(self, i):
