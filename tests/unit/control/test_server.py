@@ -26,6 +26,7 @@ from scuttled.control.server import AnswerFrames, Control
 from scuttled.errors import DATAERR
 from scuttled.replica.update import Instant
 from scuttled.runtime.machine import read_clocks
+from scuttled.runtime.wakeup import InlineBatch
 from scuttled.transport.streams import bytes_unread
 
 pytestmark = on_sockets
@@ -38,7 +39,8 @@ class Server:
         self.member = Member(1)
         door = a_door()
         self.log = door.log
-        self.control = Control(self.member.node, door, now)
+        turn = InlineBatch(lambda: 0.0)  # no turn ends early, however slow the machine is
+        self.control = Control(self.member.node, door, now, turn=turn)
 
     @asynccontextmanager
     async def caller(self, *, greet=True):
