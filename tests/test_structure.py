@@ -158,9 +158,9 @@ def cycles(package):
 def code_in_inits(package):
     """An `__init__` runs for each import below it: a docstring and re-exports only."""
     for module in package.inits:
-        first, *rest = package.trees[module].body or [ast.Pass()]
-        exports = [n for n in rest if isinstance(n, ast.ImportFrom | ast.Assign)]
-        if not isinstance(first, ast.Expr) or len(exports) < len(rest):
+        tree = package.trees[module]
+        is_exports = all(isinstance(node, ast.ImportFrom | ast.Assign) for node in tree.body[1:])
+        if not (ast.get_docstring(tree) and is_exports):
             yield module
 
 
@@ -203,6 +203,7 @@ def test_the_package_keeps_its_structure(rule):
         (wrong_layers, "elsewhere.py", ""),
         (cycles, "node/node.py", "from made.node import links"),
         (code_in_inits, "node/__init__.py", "'''What a node holds.'''\nprint()"),
+        (code_in_inits, "node/__init__.py", "print()"),
         (packages_away_from_home, "node/links.py", "import click"),
         (packages_away_from_home, "node/links.py", "import requests"),
         (impure, "node/links.py", "from time import monotonic"),
