@@ -184,6 +184,8 @@ class Command:
         top = DECLARED[self.name.partition(" ")[0]]
         if settings.is_in_batch and top.no_batch:
             raise UsageError(f"{top.name} cannot be used in a batch: {top.no_batch}")
+        if top.name != "serve":  # which has no output
+            settings.check_output()  # before anything is changed
         for name, each in self.parameters.items():
             if given.get(name) is None:
                 given[name] = each.default

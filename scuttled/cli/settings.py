@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from scuttled.cli import output
 from scuttled.client.client import TIMEOUT_S, Client, Fields, socket_paths
+from scuttled.client.protocol import WAIT_MS_MAX
 from scuttled.errors import INTERRUPTED, Exit, ScuttledError, UsageError
 
 TYPE_CHECKING = False  # as in `typing`, which is slow to import
@@ -103,14 +104,17 @@ class Settings:
         """The model for events: the one that was named, or `events`."""
         return self.named_model or "events"
 
-    @property
-    def form(self) -> str:
-        """The output format: `table` for people, `plain` lines for programs, or `json` lines."""
+    def check_output(self) -> None:
+        """Raise UsageError if the environment names an output format that does not exist."""
         if self.output not in OUTPUTS:
             raise UsageError(
                 f"invalid SCUTTLED_OUTPUT {self.output!r} (allowed: {', '.join(OUTPUTS)})",
                 hint="unset SCUTTLED_OUTPUT",
             )
+
+    @property
+    def form(self) -> str:
+        """The output format: `table` for people, `plain` lines for programs, or `json` lines."""
         if self.output == "auto":
             return "table" if output.is_tty() else "plain"
         return self.output
@@ -130,6 +134,19 @@ class Settings:
         if found <= 0:
             raise UsageError(f"invalid timeout {self.timeout!r} (must be more than 0)")
         return found
+
+    def wait_s(self, default_s: float, most_ms: int = WAIT_MS_MAX) -> float:
+        """Return for how long the daemon is to wait for other nodes: the timeout, or `default_s`.
+
+        Raises UsageError if that is more than the daemon accepts.
+        """
+        wait_s = self.timeout_s or default_s
+        if wait_s * 1000 > most_ms:
+            from scuttled.units import format_duration
+
+            most = format_duration(most_ms / 1000)
+            raise UsageError(f"timeout {self.timeout} is too long here (maximum: {most})")
+        return wait_s
 
     @property
     def colored(self) -> bool:

@@ -30,6 +30,8 @@ from scuttled.version import __version__
 VERSIONS = (1, 1)  # the oldest and newest supported version of the control protocol
 FRAME_BYTES_MAX = 4 << 20  # far above the largest value, so that one too large gets an error reply
 STREAMS_MAX = 64  # per connection; the same limit applies to waiting requests
+WAIT_MS_MAX = 7 * 86_400_000  # for which a request may ask the daemon to wait for other nodes
+JOIN_MS_MAX = 3_600_000  # the same for `join`
 
 
 class Later:

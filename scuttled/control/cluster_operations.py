@@ -6,6 +6,7 @@ from functools import partial
 from typing import Annotated, Any, TypeVar
 from unicodedata import normalize
 
+from scuttled.client.protocol import JOIN_MS_MAX
 from scuttled.control.conditions import Condition, Synced, key_is, peers_up
 from scuttled.control.member_rows import Survey, member_rows
 from scuttled.control.operation import (
@@ -184,7 +185,6 @@ def _known_key(trust: Trust, node: Node, asked: str) -> bytes:
 
 # --- peers: nodes that this one is linked with, or dials ---
 
-JOIN_MS_MAX = 3_600_000  # maximum time to wait for joined peers
 PING_MS = 5_000  # default time for a peer to answer
 
 

@@ -23,7 +23,7 @@ from functools import partial, wraps
 from inspect import Parameter, signature
 from typing import Annotated, Any, NamedTuple, get_origin
 
-from scuttled.client.protocol import Times
+from scuttled.client.protocol import WAIT_MS_MAX, Times
 from scuttled.client.rows import StreamRow
 from scuttled.errors import StorageError, UsageError
 from scuttled.node.node import Node
@@ -312,7 +312,6 @@ ALL = "all"
 MAJORITY = "majority"
 OTHERS_MAX = 10_000
 WAIT_MS = 5_000  # default time for others to confirm a write
-WAIT_MS_MAX = 7 * 86_400_000
 
 
 def check_level(name: str, level: object) -> int | str:

@@ -325,7 +325,7 @@ def converge(settings: Settings, **options: Any) -> None:
         scuttled bench converge
         scuttled bench converge -n 20 -j
     """
-    wait_s = settings.timeout_s or TIMEOUT_S
+    wait_s = settings.wait_s(TIMEOUT_S)
     with _begin(settings, waits_for=1, **options) as run:
         run.show(run.measure("converge", lambda n: partial(run.write_everywhere, n, wait_s)))
 
@@ -347,7 +347,7 @@ def catch_up(settings: Settings, **options: Any) -> None:
         run.load()
         found = [figures("here", run.count, time.perf_counter() - begun)]
         if run.members:
-            run.write_everywhere(0, settings.timeout_s or _CATCH_UP_S)
+            run.write_everywhere(0, settings.wait_s(_CATCH_UP_S))
             found.append(figures("members", run.count, time.perf_counter() - begun))
         begun = time.perf_counter()
         count = 0

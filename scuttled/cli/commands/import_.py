@@ -76,7 +76,7 @@ def import_(
         raise UsageError(f"invalid --under {under!r}: not UTF-8") from None
     try:
         "".encode(encoding or "utf-8")
-    except LookupError as error:
+    except (LookupError, UnicodeError) as error:  # the codec `undefined` rejects everything
         raise UsageError(f"invalid --encoding {encoding!r:.40}: {error}") from None
     run = ImportRun(settings, name_of(file), mode=mode, under=under, dry_run=dry_run, yes=yes)
     with run.explained(), open_to_reread(file) as source:

@@ -10,6 +10,7 @@ from scuttled.cli.commands.peers import STYLES
 from scuttled.cli.declaration import argument, command, lifetime, option
 from scuttled.cli.settings import Settings
 from scuttled.client.json_form import rfc3339
+from scuttled.client.protocol import JOIN_MS_MAX
 from scuttled.errors import ConfigError, DataError, Refused, UsageError
 from scuttled.units import format_duration
 
@@ -39,7 +40,7 @@ def join(
         scuttled join db3 --timeout 1m
         ssh web1 scuttled invite | scuttled join -
     """
-    wait_s = settings.timeout_s or MOMENT_S
+    wait_s = settings.wait_s(MOMENT_S, JOIN_MS_MAX)
     how: dict[str, Any] = {"wait_s": wait_s + 5, "wait_ms": round(wait_s * 1000)}
     if invitation := invitation_of(addresses, path):
         done = _request(settings, "join", invitation=invitation, merge=merge, **how)

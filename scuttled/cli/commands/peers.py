@@ -237,7 +237,7 @@ def verify(
         scuttled -m default verify -j
         scuttled verify --repair
     """
-    timeout_s = settings.timeout_s or _TIMEOUT_S
+    timeout_s = settings.wait_s(_TIMEOUT_S)
     until = time.monotonic() + timeout_s
     model = settings.named_model
     with settings.connect() as client:

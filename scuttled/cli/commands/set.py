@@ -79,8 +79,7 @@ def _wait_fields(settings: Settings, level: Level) -> "dict[str, Any]":
     """Return the fields of a request that waits, and `wait_s`, the timeout of the client."""
     if level is None:
         return {}
-    timeout_s = settings.timeout_s
-    wait_s = TIMEOUT_S if timeout_s is None else timeout_s
+    wait_s = settings.wait_s(TIMEOUT_S)
     return {"wait": level, "wait_ms": int(wait_s * 1000), "wait_s": wait_s + _GRACE_S}
 
 

@@ -52,7 +52,7 @@ def wait(
             conditions["value"] = os.fsencode(value)
     if not (up or conditions or peers == 0):
         raise UsageError("missing condition (--up, --peers, --synced or --key)")
-    limit_s = settings.timeout_s
+    limit_s = (settings.wait_s(0) or None) if conditions else settings.timeout_s
     try:
         _wait(settings, conditions, limit_s, awaits_daemon=up)
     except TimedOut as error:

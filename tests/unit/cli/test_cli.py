@@ -44,10 +44,19 @@ def test_the_daemon_may_use_its_own_files_whatever_the_umask_is(scuttled, monkey
     ("name", "value"), [("SCUTTLED_TIMEOUT", "soon"), ("SCUTTLED_OUTPUT", "xml")]
 )
 def test_invalid_environment_variables_are_usage_errors(daemon, scuttled, monkeypatch, name, value):
-    daemon.put("k", b"v")
     monkeypatch.setenv(name, value)
-    done = scuttled("get", "k")
+    done = scuttled("set", "k", "v")
     assert (done.code, done.out, value in done.err) == (2, b"", True)
+    assert not daemon.requests
+
+
+@pytest.mark.parametrize(
+    ("args", "most"),
+    [("set k v --wait 1", "7d"), ("wait --synced", "7d"), ("verify", "7d"), ("join db1", "1h")],
+)
+def test_a_timeout_for_which_no_daemon_waits_is_rejected(daemon, scuttled, args, most):
+    message = f"scuttled: timeout 8d is too long here (maximum: {most})\n"
+    assert scuttled(*args.split(), "--timeout", "8d") == (2, b"", message)
 
 
 def test_a_usage_error_has_the_hint_of_its_command(scuttled):

@@ -371,6 +371,7 @@ def test_an_invalid_import_is_rejected_without_a_daemon(scuttled):
         ("--tsv --under \udcff", b"k\tv\n", 2, "invalid --under '\\udcff': not UTF-8"),
         ("--tsv", large, 65, "line 1: value of 5000000 bytes, at most 524288"),
         ("--encoding nope", b"k\tv\n", 2, "invalid --encoding 'nope': unknown encoding"),
+        ("--encoding undefined", b"k\tv\n", 2, "invalid --encoding 'undefined'"),
     ):
         done = scuttled("import", *args.split(" "), "-", stdin=stdin)
         assert (done.code, words in done.err) == (code, True), done.err
