@@ -86,7 +86,7 @@ _MODULES = {
 }
 
 _ALIASES = {
-    # What npm `scuttlebutt` calls them.
+    # Their names in npm `scuttlebutt`.
     "Model": "Map",
     "ReliableEventEmitter": "Events",
     "create_stream": "replicate",

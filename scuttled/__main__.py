@@ -30,7 +30,7 @@ def main() -> "NoReturn":
         if stream is None:  # closed: the next file would get its number, and messages for stderr
             os.open(os.devnull, os.O_RDWR)  # returns the lowest free descriptor
     try:
-        _heed_signals()
+        _handle_signals()
         code = run(sys.argv[1:])
     except KeyboardInterrupt:
         code = _INTERRUPTED
@@ -47,7 +47,7 @@ def main() -> "NoReturn":
     sys.exit(code)
 
 
-def _heed_signals() -> None:
+def _handle_signals() -> None:
     """Raise Stopped at the first SIGTERM or SIGHUP. Signals that are ignored already, as by nohup,
     stay ignored.
 
@@ -143,11 +143,11 @@ def _explained(error: Exception) -> "ScuttledError":
     try:
         time.time()
     except OverflowError:  # Python counts nanoseconds in 63 bits: not even its logging works then
-        words = "the clock of this machine is set beyond the year 2262"
+        message = "the clock of this machine is set beyond the year 2262"
         # Not 78: systemd does not restart a service that ends with it, even after the clock is set.
-        return Unavailable(words, hint="timedatectl set-ntp true")
-    words = f"a bug: {type(error).__name__}: {error}"
-    return ScuttledError(words, code=SOFTWARE, hint="run it again with -vv and report the output")
+        return Unavailable(message, hint="timedatectl set-ntp true")
+    message = f"a bug: {type(error).__name__}: {error}"
+    return ScuttledError(message, code=SOFTWARE, hint="run it again with -vv and report the output")
 
 
 def _discard(stream: "TextIO | None") -> None:

@@ -21,10 +21,10 @@ import trio
 
 from scuttled.config.settings import Config
 from scuttled.runtime import systemd, threads
-from scuttled.runtime.children import DEVNULL, LOOK_S, PIPE, Child, own_command
+from scuttled.runtime.children import DEVNULL, PIPE, POLL_S, Child, own_command
 from scuttled.runtime.machine import machine_marks, own_addresses, read_clocks, read_proc
 from scuttled.runtime.signals import Signals
-from scuttled.runtime.wakeup import InlineBatch, short_waits, sleep_to_beat
+from scuttled.runtime.wakeup import InlineBatch, short_waits, sleep_to_next_period
 from scuttled.transport.keys import make_keyring
 from scuttled.transport.pki import Pki, read_pki
 from scuttled.transport.streams import (
@@ -114,12 +114,12 @@ class Environment:
                 readers.start_soon(read_lines, child.stdout, partial(hear, False))
                 readers.start_soon(read_lines, child.stderr, partial(hear, True))
                 while child.poll() is None:
-                    await sleep_to_beat()
+                    await sleep_to_next_period()
                 readers.cancel_scope.deadline = trio.current_time() + REST_S
         finally:
             with trio.CancelScope(shield=True):
                 for _ in child.ending():
-                    await trio.sleep(LOOK_S)
+                    await trio.sleep(POLL_S)
         return child.wait()
 
     # --- limits ---

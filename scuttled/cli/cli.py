@@ -80,8 +80,8 @@ class _Declared(click.Parameter):
         for text in value if isinstance(value, list | tuple) else [value]:
             if isinstance(text, str) and not (text.strip() or self.declared.blank):
                 name = self.opts[-1] if self.declared.flags else self.declared.metavar.strip("[.]")
-                words = f"empty value {text!r:.40} for {name} (unset variable?)"
-                raise UsageError(words, hint=f"{ctx.command_path} --help")
+                message = f"empty value {text!r:.40} for {name} (unset variable?)"
+                raise UsageError(message, hint=f"{ctx.command_path} --help")
         try:
             return super().type_cast_value(ctx, value)
         except UsageError as error:  # of the function that reads it
@@ -289,8 +289,8 @@ class VerbGroup(Verb, click.Group):
         names = {"Commands": self.list_commands(ctx)}
         if not self.declared.name:
             names = {
-                section: [word.partition(":")[0] for word in words.split()]
-                for section, words in SECTIONS.items()
+                section: [word.partition(":")[0] for word in message.split()]
+                for section, message in SECTIONS.items()
             }
         for section, inner in names.items():
             commands = {name: self.get_command(ctx, name) for name in inner}

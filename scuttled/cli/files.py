@@ -68,15 +68,15 @@ def open_to_reread(path: str) -> Iterator[IO[bytes]]:
                 try:
                     copy.write(piece)
                 except OSError as error:
-                    words = f"cannot copy {name_of(path)} to a temporary file: {error.strerror}"
+                    message = f"cannot copy {name_of(path)} to a temporary file: {error.strerror}"
                     hint = "set TMPDIR to another directory"
-                    raise StorageError(words, hint=hint) from error
+                    raise StorageError(message, hint=hint) from error
             yield copy
 
 
 # Python checks for signals, and then calls the kernel. A signal between the two would be noticed
 # only when the wait is over: maybe never. So Python checks again after this time.
-LOOK_S = 1.0
+POLL_S = 1.0
 
 
 def wait_ready(poller: "poll", until: float | None = None) -> list[tuple[int, int]]:
@@ -90,8 +90,8 @@ def wait_ready(poller: "poll", until: float | None = None) -> list[tuple[int, in
             from scuttled.runtime.children import reap_orphans  # slow to import
 
             reap_orphans()
-        left_s = LOOK_S if until is None else max(0.0, until - time.monotonic())
-        ready = poller.poll(min(left_s, LOOK_S) * 1000)
+        left_s = POLL_S if until is None else max(0.0, until - time.monotonic())
+        ready = poller.poll(min(left_s, POLL_S) * 1000)
         if ready or left_s <= 0:
             return ready
 
@@ -182,8 +182,8 @@ def writing(path: str) -> Iterator[None]:
         if missing and not os.path.isdir(folder):
             from shlex import quote
 
-            words = f"cannot write {path}: no directory {folder}"
-            raise CantCreate(words, hint=f"mkdir -p {quote(folder)}") from error
+            message = f"cannot write {path}: no directory {folder}"
+            raise CantCreate(message, hint=f"mkdir -p {quote(folder)}") from error
         raise CantCreate(f"cannot write {path}: {error.strerror}") from error
 
 

@@ -129,8 +129,8 @@ class DeferredSignals:
             long.cancel()
             long.join()
         if code is None:
-            words = f"{argv[0]!r} was stopped after its time limit of {format_duration(within_s)}"
-            raise TimedOut(words)
+            message = f"{argv[0]!r} was stopped after its time limit of {format_duration(within_s)}"
+            raise TimedOut(message)
         return code
 
     def check(self) -> None:

@@ -254,8 +254,8 @@ class ImportFile:
             if not is_over:
                 raise DataError(f"{self.place}: incomplete export, whose last line is missing")
             if self.models not in (None, len(models)):
-                words = f"expected {self.models} models, found {len(models)}"
-                raise DataError(f"{self.place}: {words}")
+                message = f"expected {self.models} models, found {len(models)}"
+                raise DataError(f"{self.place}: {message}")
 
     def _object(self, line: str) -> dict[str, Any]:
         try:
@@ -402,8 +402,8 @@ class ImportFile:
         elif fields.get("sha256", digest) != digest:
             changed = "wrong checksum"
         if changed and self._has_checksum:
-            words = "the file is damaged, or was edited (then use --no-checksum)"
-            raise DataError(f"{self.place}: {changed}: {words}", hint="--no-checksum")
+            message = "the file is damaged, or was edited (then use --no-checksum)"
+            raise DataError(f"{self.place}: {changed}: {message}", hint="--no-checksum")
 
     def _section(self, fields: dict[str, Any]) -> Section:
         self._check(fields, "v", "ttl_ms", "exact")

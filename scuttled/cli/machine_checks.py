@@ -103,8 +103,8 @@ class CheckContext:
         except ScuttledError as error:
             known.no_daemon = error
         if known.status and "diagnoses" not in known.status:
-            words = "the daemon runs an older release, which cannot be checked: restart it"
-            raise Refused(words, hint=restart_hint(known.status["pid"]))
+            message = "the daemon runs an older release, which cannot be checked: restart it"
+            raise Refused(message, hint=restart_hint(known.status["pid"]))
         return known
 
     @property
@@ -182,12 +182,12 @@ def clock(scene: CheckContext) -> Iterator[Symptom]:
     files = [_stat(Path(scene.data, name)) for name in (FILE, f"{FILE}-wal")]
     written_ms = max(file.st_mtime_ns // 1_000_000 if file else 0 for file in files)
     if now_ms < PLAUSIBLE_MS:
-        words = f"{reads}, which is too early: peers reject the writes of this node"
-        yield Symptom("clock", "fail", words, CLOCK_HINT)
+        message = f"{reads}, which is too early: peers reject the writes of this node"
+        yield Symptom("clock", "fail", message, CLOCK_HINT)
     elif written_ms > now_ms + APART_MS:
         apart = format_duration((written_ms - now_ms) / 1000)
-        words = f"{reads}, but the state was written {apart} later: the clock was set back"
-        yield Symptom("clock", "fail", words, CLOCK_HINT)
+        message = f"{reads}, but the state was written {apart} later: the clock was set back"
+        yield Symptom("clock", "fail", message, CLOCK_HINT)
     else:
         is_linked = any(peer["state"] == "up" for peer in scene.peers)
         skew_ms = scene.status["skew_ms"] if is_linked else None
@@ -245,8 +245,8 @@ def security(scene: CheckContext) -> Iterator[Symptom]:
     if not config.tls_ca or any(file.startswith(CREDENTIAL) for file in files):
         return  # only the service itself receives credentials of systemd
     if closed := [file for file in files if os.path.exists(file) and not os.access(file, os.R_OK)]:
-        words = f"not checked, because this user can't read {', '.join(closed)}"
-        yield Symptom("certificate", "warn", words, as_root(scene.sockets[0]))
+        message = f"not checked, because this user can't read {', '.join(closed)}"
+        yield Symptom("certificate", "warn", message, as_root(scene.sockets[0]))
         return
     from scuttled.transport.pki import read_pki
 
@@ -258,8 +258,8 @@ def security(scene: CheckContext) -> Iterator[Symptom]:
         return
     assert pki is not None, "tls.ca is named"
     warnings = pki.warnings(read_clocks().wall_ms)
-    for words in warnings:
-        yield Symptom("certificate", "fail", words, pki.renewal)
+    for message in warnings:
+        yield Symptom("certificate", "fail", message, pki.renewal)
     if not warnings and pki.leaf is not None:
         yield Symptom("certificate", "ok", f"valid until {pki.leaf.last_day}")
 
@@ -294,18 +294,20 @@ def state(scene: CheckContext) -> Iterator[Symptom]:
     faults = []
     mode = found.st_mode & 0o777
     if mode & 0o022:
-        words = f"other users can write to {data} (mode {mode:04o})"
-        faults.append(Symptom("state", "fail", words, f"chmod go-w {name}"))
+        message = f"other users can write to {data} (mode {mode:04o})"
+        faults.append(Symptom("state", "fail", message, f"chmod go-w {name}"))
     key = data / KEY
     key_found = _stat(key)
     if key_found and key_found.st_mode & 0o077:
-        words = f"other users can read this node's key {key} (mode {key_found.st_mode & 0o777:04o})"
-        faults.append(Symptom("key", "fail", words, f"chmod 0600 {quote(str(key))}"))
+        message = (
+            f"other users can read this node's key {key} (mode {key_found.st_mode & 0o777:04o})"
+        )
+        faults.append(Symptom("key", "fail", message, f"chmod 0600 {quote(str(key))}"))
     # Files of another user than the directory are left by a daemon that once ran as root.
     if odd := [] if scene.is_up else of_others(data, found.st_uid):
         user = account(found.st_uid)
-        words = f"{data} belongs to {user}, but some of its files do not: {', '.join(odd)}"
-        faults.append(Symptom("state", "fail", words, f"sudo chown -R {user}: {name}"))
+        message = f"{data} belongs to {user}, but some of its files do not: {', '.join(odd)}"
+        faults.append(Symptom("state", "fail", message, f"sudo chown -R {user}: {name}"))
     yield from faults or [Symptom("state", "ok", f"{data}, mode {mode:04o}")]
 
 
@@ -330,12 +332,14 @@ def disk(scene: CheckContext) -> Iterator[Symptom]:
     has_inodes = volume.f_favail > 0 or not volume.f_files  # some have no fixed number
     where = quote(str(mount))
     if "ro" in options.split(","):
-        words = f"{mount} is mounted read-only, perhaps after a disk error"
-        yield Symptom("disk", "fail", words, f"sudo dmesg | tail; sudo mount -o remount,rw {where}")
+        message = f"{mount} is mounted read-only, perhaps after a disk error"
+        yield Symptom(
+            "disk", "fail", message, f"sudo dmesg | tail; sudo mount -o remount,rw {where}"
+        )
     elif free_bytes < FREE_BYTES_MIN or not has_inodes:
         left = format_bytes(free_bytes) if has_inodes else "no inodes"
-        words = f"{left} free on {mount}, which holds the state ({data})"
-        yield Symptom("disk", "fail", words, f"sudo du -xhd2 {where} | sort -h | tail")
+        message = f"{left} free on {mount}, which holds the state ({data})"
+        yield Symptom("disk", "fail", message, f"sudo du -xhd2 {where} | sort -h | tail")
     else:
         yield Symptom("disk", "ok", f"{format_bytes(free_bytes)} free, sync {sync}")
 
@@ -343,9 +347,9 @@ def disk(scene: CheckContext) -> Iterator[Symptom]:
     wal = _stat(Path(f"{database}-wal"))
     if wal and wal.st_size > WAL_BYTES_MAX:
         size = format_bytes(wal.st_size)
-        words = f"{database}-wal has {size}: another program reads the database"
+        message = f"{database}-wal has {size}: another program reads the database"
         hint = f"sudo fuser -v {quote(database)}"
-        yield Symptom("disk", "warn", f"{words} and blocks checkpoints", hint)
+        yield Symptom("disk", "warn", f"{message} and blocks checkpoints", hint)
 
     fault = ""
     if kind in GONE_AT_BOOT:
@@ -372,9 +376,9 @@ def configuration(scene: CheckContext) -> Iterator[Symptom]:
         error = scene.bad_config
         yield Symptom("config", "fail", error.message, error.hint or "scuttled config check")
     if refused := scene.compared.get("refused"):
-        words = f"the file is invalid, so the daemon keeps its old configuration: {refused}"
+        message = f"the file is invalid, so the daemon keeps its old configuration: {refused}"
         check = ["scuttled", "config", "check", *filter(None, [scene.compared["path"]])]
-        yield Symptom("config", "fail", words, join(check))
+        yield Symptom("config", "fail", message, join(check))
     for result in ("needs reload", "needs restart"):
         found = [
             f"{row['setting']} {row['old']} -> {row['new']}"
@@ -382,35 +386,35 @@ def configuration(scene: CheckContext) -> Iterator[Symptom]:
             if row["result"] == result
         ]
         if found:
-            words = f"changed since the daemon read it: {', '.join(found)}"
+            message = f"changed since the daemon read it: {', '.join(found)}"
             is_reload = result == "needs reload"
             hint = "scuttled reload" if is_reload else restart_hint(scene.status["pid"])
-            yield Symptom("config", "fail", words, hint)
+            yield Symptom("config", "fail", message, hint)
 
 
 def daemon(scene: CheckContext) -> Iterator[Symptom]:
     """Check that the daemon answers, and report the problems that it has found itself."""
     status, error = scene.status, scene.no_daemon
     if error is None:
-        words = f"version {status['version']} is running (pid {status['pid']})"
-        yield Symptom("daemon", "ok", words)
+        message = f"version {status['version']} is running (pid {status['pid']})"
+        yield Symptom("daemon", "ok", message)
         for found in status["diagnoses"]:
             if found["code"] not in OWN_CHECKS:
                 hint = HINTS.get(found["code"]) or found["hint"] or "scuttled status"
                 yield Symptom(found["code"], "fail", found["words"], hint)
         files = status.get("descriptors", {"most": 0})  # older daemons do not report them
         if files["most"] and "descriptors" not in scene.problems:
-            words = f"{files['used']:,} of {files['most']:,} in use"
-            yield Symptom("descriptors", "ok", words)
+            message = f"{files['used']:,} of {files['most']:,} in use"
+            yield Symptom("descriptors", "ok", message)
         return
 
-    words, hint = error.message, error.hint
+    message, hint = error.message, error.hint
     path = next(filter(os.path.exists, scene.sockets), "")
     if isinstance(error, NotPermitted) and (path or hint != "scuttled doctor"):
         hint = (not path and hint) or as_root(path or scene.sockets[0])
         if path:
             socket = os.stat(path)
-            words = f"no permission for {_rights(path, socket)}"
+            message = f"no permission for {_rights(path, socket)}"
             if socket.st_gid and socket.st_mode & 0o060 == 0o060:
                 with suppress(KeyError):
                     group = grp.getgrgid(socket.st_gid)
@@ -419,7 +423,7 @@ def daemon(scene: CheckContext) -> Iterator[Symptom]:
                     is_member = user in group.gr_mem
                     add = "" if is_member else f"sudo usermod -aG {group.gr_name} {user}; "
                     hint = f"{add}newgrp {group.gr_name}"
-        yield Symptom("daemon", "fail", words, hint)
+        yield Symptom("daemon", "fail", message, hint)
         return
     if hint in ("", "scuttled serve", "scuttled doctor"):
         restart = "sudo systemctl restart scuttled; journalctl -u scuttled -n 20"
@@ -428,9 +432,9 @@ def daemon(scene: CheckContext) -> Iterator[Symptom]:
         pid = int(Path(scene.data, LOCK).read_bytes().split()[0]) if scene.data else 0
         command = command_of(pid) if pid else []
         if any("scuttled" in word for word in command):
-            words = f"a daemon is running (pid {pid}), but not on: {', '.join(scene.sockets)}"
+            message = f"a daemon is running (pid {pid}), but not on: {', '.join(scene.sockets)}"
             hint = other_socket(command)
-    yield Symptom("daemon", "fail", words, hint)
+    yield Symptom("daemon", "fail", message, hint)
 
 
 def control(scene: CheckContext) -> Iterator[Symptom]:
@@ -439,8 +443,8 @@ def control(scene: CheckContext) -> Iterator[Symptom]:
     # The socket is hidden from this user if its folder is closed, or in another namespace.
     if found := _stat(Path(path)) if path else None:
         if found.st_mode & 0o002:
-            words = f"every user of this machine can write to the cluster: {_rights(path, found)}"
-            yield Symptom("control", "warn", words, f"chmod o-rwx {quote(path)}")
+            message = f"every user of this machine can write to the cluster: {_rights(path, found)}"
+            yield Symptom("control", "warn", message, f"chmod o-rwx {quote(path)}")
         else:
             yield Symptom("control", "ok", _rights(path, found))
 
@@ -476,11 +480,11 @@ def versions(scene: CheckContext) -> Iterator[Symptom]:
         return
     program, daemon = __version__, scene.status["version"]
     if _order(daemon) < _order(program):
-        words = f"the daemon still runs {daemon}, but {program} is installed"
-        yield Symptom("versions", "fail", words, restart_hint(scene.status["pid"]))
+        message = f"the daemon still runs {daemon}, but {program} is installed"
+        yield Symptom("versions", "fail", message, restart_hint(scene.status["pid"]))
     elif _order(program) < _order(daemon):
-        words = f"this program is version {program}, but the daemon runs {daemon}"
-        yield Symptom("versions", "warn", words, "type -a scuttled")
+        message = f"this program is version {program}, but the daemon runs {daemon}"
+        yield Symptom("versions", "warn", message, "type -a scuttled")
     there = [("this node", daemon)] if _order(daemon) >= _order(program) else []
     there += [
         (row["name"] or row["node"], row["version"])
@@ -490,8 +494,8 @@ def versions(scene: CheckContext) -> Iterator[Symptom]:
     newest = max([daemon, *(version for _, version in there)], key=_order)
     old = [f"{who} ({version})" for who, version in there if _order(version) < _order(newest)]
     if old:
-        words = f"older than {newest}, the newest version in the cluster: {format_names(old)}"
-        yield Symptom("versions", "warn", words, "scuttled peers")
+        message = f"older than {newest}, the newest version in the cluster: {format_names(old)}"
+        yield Symptom("versions", "warn", message, "scuttled peers")
     elif _order(program) == _order(daemon):
         yield Symptom("versions", "ok", f"{daemon} on all nodes")
 
@@ -509,8 +513,8 @@ def names(scene: CheckContext) -> Iterator[Symptom]:
             for row in scene.members
             if row["name"] == name and row["state"] in ("self", *THERE)
         ]
-        words = f"{len(found)} members have the name {name}: {format_names(found)}"
-        yield Symptom("names", "warn", words, "scuttled serve --name OTHER, on one of them")
+        message = f"{len(found)} members have the name {name}: {format_names(found)}"
+        yield Symptom("names", "warn", message, "scuttled serve --name OTHER, on one of them")
 
 
 CHECKS = (

@@ -70,7 +70,7 @@ class Attempt(NamedTuple):
     """
 
     outcome: str
-    words: str = ""
+    text: str = ""
 
 
 # Outcomes by how much they say. If a name has several addresses, the first of these counts: one
@@ -124,13 +124,13 @@ def _dial(end: End) -> Attempt:
     except TimeoutError:
         ping = ["ping", "-n", "-c", "1", "-W", f"{PING_S:.0f}", where[0]]
         if output_of(ping, PING_S + 1) is not None:
-            words = f"{SILENT}, but the machine answers ping: a firewall blocks the port"
-            return Attempt("dropped", words)
+            message = f"{SILENT}, but the machine answers ping: a firewall blocks the port"
+            return Attempt("dropped", message)
         return Attempt("silent", f"{SILENT}: the machine is off, or a firewall blocks the port")
     except OSError as error:
         is_unreachable = error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
-        words = error.strerror or str(error)
-        return Attempt("unreachable" if is_unreachable else "failed", words)
+        message = error.strerror or str(error)
+        return Attempt("unreachable" if is_unreachable else "failed", message)
     return Attempt("ok")
 
 
@@ -195,8 +195,8 @@ def judge_peer(text: str, dialled: Attempt, row: Fields | None = None) -> Sympto
         if row is None:
             return Symptom("peer", "ok", f"{text} accepts connections")
         if row["reason"] and row["state"] != "connecting":
-            words = f"{text} answers, but is not linked: {row['reason']}"
-            return Symptom("peer", "fail", words, row["hint"] or "scuttled status")
+            message = f"{text} answers, but is not linked: {row['reason']}"
+            return Symptom("peer", "fail", message, row["hint"] or "scuttled status")
         return Symptom("peer", "warn", f"{text} answers, but is not linked yet", "scuttled peers")
     hints = {
         "unknown": f"getent hosts {quote(host)} || scuttled config show --origin",
@@ -207,7 +207,7 @@ def judge_peer(text: str, dialled: Attempt, row: Fields | None = None) -> Sympto
     other = f"{there}scuttled doctor" if there else who_listens
     if host.startswith("unix:"):
         other = f"ls -l {quote(host.removeprefix('unix:'))}"
-    return Symptom("peer", "fail", f"{text}: {dialled.words}", hints.get(dialled.outcome, other))
+    return Symptom("peer", "fail", f"{text}: {dialled.text}", hints.get(dialled.outcome, other))
 
 
 def _unnamed(texts: Iterable[str]) -> Symptom:
@@ -225,8 +225,8 @@ def _unnamed(texts: Iterable[str]) -> Symptom:
         # A server on this machine forwards to others, which resolvectl shows.
         is_here = is_loopback(servers[0])
         hint = "resolvectl status" if is_here else f"ping -c 3 {quote(servers[0])}"
-    words = f"can't resolve {format_names(hosts)}: {asked}; entries in /etc/hosts also work"
-    return Symptom("dns", "fail", words, hint)
+    message = f"can't resolve {format_names(hosts)}: {asked}; entries in /etc/hosts also work"
+    return Symptom("dns", "fail", message, hint)
 
 
 # --- the port where this node listens ---
@@ -250,26 +250,26 @@ def listener(scene: CheckContext) -> Iterator[Symptom]:
         return
     number = side_by_side(_bind, [address], LOOK_UP_S).get(address, errno.ETIMEDOUT)
     state = "fail"
-    words = f"can't listen on {listen}: {os.strerror(number)}"
+    message = f"can't listen on {listen}: {os.strerror(number)}"
     hint = "scuttled config show --origin"
     if not number:
-        state, words, hint = "ok", f"{listen} is free", ""
+        state, message, hint = "ok", f"{listen} is free", ""
     elif number == errno.EADDRNOTAVAIL:
-        words = f"can't listen on {listen}: this machine does not have that address"
+        message = f"can't listen on {listen}: this machine does not have that address"
         hint = "ip -brief address"
     elif number == errno.EADDRINUSE:
         pid, name = holder_of(address.port)
         if name == "scuttled" and may_hang:
             return  # the port is probably that of the daemon which hangs
         if name == "systemd":
-            state, words, hint = "ok", f"systemd holds {listen} for the daemon", ""
+            state, message, hint = "ok", f"systemd holds {listen} for the daemon", ""
         else:
             user = f"{name} (pid {pid})" if pid else "another program"
-            words = f"{listen} is in use by {user}, so the daemon can't start"
+            message = f"{listen} is in use by {user}, so the daemon can't start"
             hint = f"ps -fp {pid}" if pid else f"sudo ss -ltnp 'sport = :{address.port}'"
             if name == "scuttled":
                 hint = other_socket(command_of(pid))
-    yield Symptom("listen", state, words, hint)
+    yield Symptom("listen", state, message, hint)
 
 
 def _listening(scene: CheckContext) -> Iterator[Symptom]:
@@ -281,14 +281,14 @@ def _listening(scene: CheckContext) -> Iterator[Symptom]:
     offered = status.get("offered", [])
     dialled = dial_all([own, *offered])
     if dialled[own].outcome == "refused":
-        words = f"{own} refuses connections, but the daemon listens on {listen}: in a container?"
+        message = f"{own} refuses connections, but the daemon listens on {listen}: in a container?"
         hint = as_root(status["control"], f"nsenter -t {status['pid']} -n")
-        yield Symptom("listen", "warn", words, hint)
+        yield Symptom("listen", "warn", message, hint)
         return
     if dialled[own].outcome != "ok":
-        why = dialled[own].words
-        words = f"the daemon listens on {listen}, but can't be reached at {own}: {why}"
-        yield Symptom("listen", "fail", words, open_port(port))
+        why = dialled[own].text
+        message = f"the daemon listens on {listen}, but can't be reached at {own}: {why}"
+        yield Symptom("listen", "fail", message, open_port(port))
         return
     # Behind NAT, a machine often can't reach itself at its public address, though others can.
     reached_at = status.get("reached_at", [])
@@ -298,19 +298,19 @@ def _listening(scene: CheckContext) -> Iterator[Symptom]:
         if dialled[text].outcome != "ok" and str(parse_address(text)) not in reached_at
     ]
     for text in bad:
-        words = f"peers may dial {text}, but from here that fails: {dialled[text].words}"
-        yield Symptom("listen", "warn", words, "scuttled config show --origin")
+        message = f"peers may dial {text}, but from here that fails: {dialled[text].text}"
+        yield Symptom("listen", "warn", message, "scuttled config show --origin")
     has_others = any(
         is_for_others(peer["address"] or peer["configured"])
         for peer in scene.peers
         if peer["state"] in ("up", *UNLINKED)
     )
     if has_others and is_loopback(host):
-        words = f"{listen} accepts connections from this machine only: peers can't dial this node"
-        yield Symptom("listen", "warn", words, "scuttled serve --listen 0.0.0.0")
+        message = f"{listen} accepts connections from this machine only: peers can't dial this node"
+        yield Symptom("listen", "warn", message, "scuttled serve --listen 0.0.0.0")
     elif has_others and not offered:
-        words = f"{listen} answers locally, but no peer has connected to this node yet"
-        yield Symptom("listen", "warn", words, open_port(port))
+        message = f"{listen} answers locally, but no peer has connected to this node yet"
+        yield Symptom("listen", "warn", message, open_port(port))
     elif not offered or offered[0] not in bad:
         others = f", for peers at {', '.join(offered)}" if offered not in ([], [listen]) else ""
         here = " on this machine only" if is_loopback(host) else ""

@@ -39,7 +39,7 @@ from scuttled.whole_file import keep_rights, put_in_place, replacing, sync_folde
 NEW_FILE_MODE = 0o644  # readable for programs that run as other users
 _PLACE = "{}"  # stands for the path of the new file in a check
 _NONE = "there was no file"  # target of a symbolic link that marks a missing old file
-_LOCK_LOOK_S = 0.1
+_LOCK_POLL_S = 0.1
 _LOCK_S = 300.0  # longest wait for other processes that render into the same folder
 _OUTPUT_BYTES_MAX = 8192  # of the output of a failed check, its end is shown
 
@@ -89,8 +89,10 @@ class RenderedFile:
             attempt = _Attempt(path)
             run_command = partial(self._run, path, self.argv, shlex.join(self.argv))
             if attempt.take_back():
-                words = "restored the old file, since the last run was interrupted during its check"
-                self.settings.say(f"scuttled: {path}: {words}")
+                message = (
+                    "restored the old file, since the last run was interrupted during its check"
+                )
+                self.settings.say(f"scuttled: {path}: {message}")
             old = self.read()
             if old == data and self._has_rights(path):
                 self._ours = data
@@ -111,8 +113,8 @@ class RenderedFile:
             was_edited = self._ours is not None and old not in (None, self._ours)
             backup = attempt.accept(keeps_backup=was_edited or self.keeps_backup)
             if was_edited:
-                words = f"was edited by someone else; that version is in {backup}"
-                self.settings.say(f"scuttled: {path} {words}")
+                message = f"was edited by someone else; that version is in {backup}"
+                self.settings.say(f"scuttled: {path} {message}")
             self._ours = data
             return True
 
@@ -135,7 +137,7 @@ class RenderedFile:
                         raise CantCreate(
                             f"cannot write {self.path}: {held}", hint="lslocks"
                         ) from None
-                    self.signals.wait_for(None, time.monotonic() + _LOCK_LOOK_S)
+                    self.signals.wait_for(None, time.monotonic() + _LOCK_POLL_S)
                 except OSError:  # the file system has no locks, so we go on without one
                     break
             yield

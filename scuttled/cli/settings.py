@@ -226,9 +226,9 @@ class Settings:
         """Position of the `--` in the command line, or its end."""
         return self.words.index("--") if "--" in self.words else len(self.words)
 
-    def advise(self, words: str, hint: str) -> None:
+    def advise(self, message: str, hint: str) -> None:
         """Write a message and a hint about an answer that may not be what the user wanted."""
-        self.say(f"scuttled: {words}")
+        self.say(f"scuttled: {message}")
         self.say(f"hint: {as_typed(hint)}")
 
     def with_options(self, hint: str) -> str:

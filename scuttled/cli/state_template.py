@@ -104,8 +104,8 @@ class StateTemplate:
             raise DataError(f"{self._place(error)}: no file {error.name!r}") from None
         except Exception as error:  # a template is a program, and can raise anything
             is_undefined = isinstance(error, jinja2.UndefinedError)
-            words = f"{error}" if is_undefined else f"{type(error).__name__}: {error}"
-            raise DataError(f"{self._place(error)}: {words}") from None
+            message = f"{error}" if is_undefined else f"{type(error).__name__}: {error}"
+            raise DataError(f"{self._place(error)}: {message}") from None
 
     def _load(self, name: str) -> tuple[str, str, Callable[[], bool]] | None:
         """Load a file for jinja2. Its name is relative to the folder of the first template."""
@@ -141,9 +141,9 @@ class StateTemplate:
             return self._environ.get(name, default)
         raise DataError(f"no variable {name!r} in the environment")
 
-    def fail(self, words: str) -> None:
+    def fail(self, message: str) -> None:
         """Stop rendering, so that the old file is kept."""
-        raise DataError(words)
+        raise DataError(message)
 
     def get(self, key: str | None = None, default: Any = _REQUIRED, *, model: str = "") -> Any:
         """Return the value of a key, or without a key the whole model, as `scuttled get` does."""

@@ -344,7 +344,7 @@ class TopApp(App[int]):
         right = f"  PAUSED  {now}" if self._is_paused else f"  {now}"
         left = output.pad(one_line(first), max(width - len(right), 0))
         lines = [Strip([Segment(left, style), Segment(right)])]
-        lines += [line(one_line(words), width, style) for words in more]
+        lines += [line(one_line(message), width, style) for message in more]
         if silence:
             lines.append(line(one_line(silence), width, RED))
         elif status:
@@ -465,7 +465,7 @@ class TopApp(App[int]):
     def action_status(self) -> None:
         if self._feed.status:
             first, *more = headlines(self._feed.status)
-            facts = [*(("", words) for words in more), *screen(self._feed.status)]
+            facts = [*(("", message) for message in more), *screen(self._feed.status)]
             self.push_screen(Details(first, facts))
 
     def action_search(self) -> None:

@@ -434,8 +434,8 @@ class Keys(TopList):
             short = name.removeprefix(self.below) or name  # a key may be called like its folder
             held = self.values.get(name)
             if held is None or self.is_folder(name):
-                words = counted(count) if self.is_folder(name) else "…"
-                yield TopRow(name, (short, words, "", "", "", ""), {2: 0, 4: inf, 5: inf})
+                message = counted(count) if self.is_folder(name) else "…"
+                yield TopRow(name, (short, message, "", "", "", ""), {2: 0, 4: inf, 5: inf})
                 continue
             node, ms = revision(held["rev"])
             left_s = max(held["expires_ms"] - now_ms, 0) / 1000 if held["expires_ms"] else inf

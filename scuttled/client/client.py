@@ -61,8 +61,8 @@ def socket_paths(explicit: str | None, environ: Mapping[str, str]) -> list[str]:
     given = environ.get("SCUTTLED_SOCKET") if explicit is None else explicit
     if given is not None:
         if not given.strip():  # probably a variable that is not set: do not use another daemon
-            words = f"empty path {given!r} of the control socket (unset variable?)"
-            raise UsageError(words, hint="unset SCUTTLED_SOCKET")
+            message = f"empty path {given!r} of the control socket (unset variable?)"
+            raise UsageError(message, hint="unset SCUTTLED_SOCKET")
         return [given]
     paths = []
     runtime = environ.get("XDG_RUNTIME_DIR")

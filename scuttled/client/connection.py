@@ -50,8 +50,8 @@ def connect(path: str) -> socket.socket:
     """
     size = len(os.fsencode(path))
     if size > SOCKET_PATH_BYTES_MAX:
-        words = f"too long: {size} bytes, at most {SOCKET_PATH_BYTES_MAX}"
-        raise OSError(errno.ENAMETOOLONG, words)
+        message = f"too long: {size} bytes, at most {SOCKET_PATH_BYTES_MAX}"
+        raise OSError(errno.ENAMETOOLONG, message)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
@@ -180,8 +180,8 @@ class Connection:
         except BlockingIOError:
             pass
         except OSError:
-            words = f"daemon closed the connection to {self._path}"
-            why = Unavailable(words, hint="scuttled doctor")
+            message = f"daemon closed the connection to {self._path}"
+            why = Unavailable(message, hint="scuttled doctor")
         except ScuttledError as error:  # invalid data, or an error of the whole connection
             why = error
         self._is_busy = False

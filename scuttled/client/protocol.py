@@ -221,10 +221,10 @@ class Conversation:
                 messages.append(message)
                 heard.append(number)
             elif number is None or number == _HELLO:
-                self._heed(message)
+                self._handle(message)
         return heard
 
-    def _heed(self, message: Message) -> None:
+    def _handle(self, message: Message) -> None:
         """Handle the reply to the greeting, or an error that belongs to no request."""
         if "error" in message:
             raise _from_daemon(message["error"])

@@ -84,11 +84,11 @@ def parse_address(text: str, default_port: int = PORT) -> Address:
         wanted = " or ".join([*with_port, *whole]) or "host, host:port or [IPv6]:port"
         raise ConfigError(f"{text!r} is not an address: write {wanted}")
     if match["host"] and not _NAME.fullmatch(match["host"]):
-        words = "each part of a host name has 1 to 63 characters"
-        raise ConfigError(f"{text[:300]!r} is not an address: {words}")
+        message = "each part of a host name has 1 to 63 characters"
+        raise ConfigError(f"{text[:300]!r} is not an address: {message}")
     if match["host"] and _NUMBERS.fullmatch(match["host"]) and not is_ip(match["host"], 4):
-        words = "IPv4 needs four numbers from 0 to 255, without leading zeros"
-        raise ConfigError(f"{text[:300]!r} is not an address: {words}")
+        message = "IPv4 needs four numbers from 0 to 255, without leading zeros"
+        raise ConfigError(f"{text[:300]!r} is not an address: {message}")
     port = int(match["port"] or default_port)
     if port > 65535:
         raise ConfigError(f"invalid port {port} in {text!r} (allowed: 0 to 65535)")

@@ -50,8 +50,8 @@ def find_file(environ: Mapping[str, str], named: str | None) -> str | None:
         named = environ.get("SCUTTLED_CONFIG", "").strip() or None
     if named is not None:
         if not named.strip():
-            words = f"empty name {named!r} of the configuration file (unset variable?)"
-            raise UsageError(words, hint="scuttled config paths")
+            message = f"empty name {named!r} of the configuration file (unset variable?)"
+            raise UsageError(message, hint="scuttled config paths")
         if not _may_exist(named):
             raise ConfigError(f"{named}: no such file")
         return named
@@ -225,9 +225,9 @@ def load(
     for name in values["enforce"]:
         # Custom types are known once their modules are imported, when the daemon starts.
         if name not in DATA_TYPES and not values["types"]:
-            words = f"{name!r} is not one of {', '.join(DATA_TYPES)}"
+            message = f"{name!r} is not one of {', '.join(DATA_TYPES)}"
             near = did_you_mean(name, DATA_TYPES)
-            raise ConfigError(f"{place_of(origins['enforce'])}: flow.enforce: {words}{near}")
+            raise ConfigError(f"{place_of(origins['enforce'])}: flow.enforce: {message}{near}")
     return Loaded(Config(**values), path, origins)
 
 
@@ -257,9 +257,9 @@ def _given(
         elif value.strip():
             yield f"{kind} {name}", value, True
         elif setting.field in _NEVER_EMPTY:
-            words = f"empty value {value!r:.40} for {name} (unset variable?)"
+            message = f"empty value {value!r:.40} for {name} (unset variable?)"
             hint = "scuttled serve --help" if kind == "flag" else f"unset {name}"
-            raise UsageError(words, hint=hint)
+            raise UsageError(message, hint=hint)
 
 
 def place_of(origin: str) -> str:

@@ -60,8 +60,8 @@ def read_file(path: str) -> dict[str, FileSetting]:
             meant = did_you_mean(section, {setting.section for setting in SETTINGS})
             raise ConfigError(f"{where}: unknown section [{section}]{meant}")
         if not known:
-            words = f"key {section!r} is outside of any section{_meant(section, ())}"
-            raise ConfigError(f"{where}: {words}")
+            message = f"key {section!r} is outside of any section{_meant(section, ())}"
+            raise ConfigError(f"{where}: {message}")
         if "" in known:
             _check_rules(place, known[""], table)
             found[section] = FileSetting(table, where)
@@ -71,8 +71,8 @@ def read_file(path: str) -> dict[str, FileSetting]:
         for key, value in table.items():
             where = place(section, key)
             if key not in known:
-                words = f"unknown key {key!r} in [{section}]{_meant(key, known)}"
-                raise ConfigError(f"{where}: {words}")
+                message = f"unknown key {key!r} in [{section}]{_meant(key, known)}"
+                raise ConfigError(f"{where}: {message}")
             found[f"{section}.{key}"] = FileSetting(value, where)
     return found
 
@@ -120,10 +120,10 @@ def _parse(path: str, text: str) -> dict[str, object]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        words = str(error)
-        place = _SYNTAX_PLACE.search(words)
+        message = str(error)
+        place = _SYNTAX_PLACE.search(message)
         line = place[1] if place and place[1] else text.count("\n") + 1
-        raise ConfigError(f"{path}:{line}: {_SYNTAX_PLACE.sub('', words)}") from error
+        raise ConfigError(f"{path}:{line}: {_SYNTAX_PLACE.sub('', message)}") from error
     except RecursionError:
         raise ConfigError(f"{path}: a list or table is nested too deeply") from None
     except ValueError:  # Python's limit on digits, for which tomllib reports no place

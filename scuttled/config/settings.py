@@ -96,8 +96,8 @@ SETTLE_TIMES = 10  # default for the longest delay of a change, as a multiple of
 class BadRule(ValueError):
     """An invalid rule. `number` and `key` are its place."""
 
-    def __init__(self, words: str, number: int, key: str = "") -> None:
-        super().__init__(words)
+    def __init__(self, message: str, number: int, key: str = "") -> None:
+        super().__init__(message)
         self.number = number  # from 0
         self.key = key
 
@@ -339,8 +339,8 @@ def _cluster(value: object) -> str:
 def _choice(*allowed: str) -> Kind:
     def read(value: object) -> str:
         if not isinstance(value, str) or value not in allowed:
-            words = f"{toml(value)} is not one of {', '.join(allowed)}"
-            raise ValueError(words + did_you_mean(value, allowed))
+            message = f"{toml(value)} is not one of {', '.join(allowed)}"
+            raise ValueError(message + did_you_mean(value, allowed))
         return value
 
     return Kind(read, str.lower)

@@ -159,8 +159,8 @@ class Backpressure:
         """Return the reason for the current limit in words."""
         if behind := self.measure.behind(name):
             ages = [(who, round(max(now.mono_s - at_s, 0))) for who, at_s in behind]
-            words = [f"{who} is behind for {format_duration(age_s)}" for who, age_s in ages]
-            return "the link to " + ", to ".join(words)
+            late = [f"{who} is behind for {format_duration(age_s)}" for who, age_s in ages]
+            return "the link to " + ", to ".join(late)
         if bottleneck := type_flow.narrowest(now.mono_s):
             who = self.node.members.names.get(bottleneck.node_id) or bottleneck.node_id.hex()
             return f"{who} can send only {bottleneck.per_s:,.1f}/s to one of its peers"

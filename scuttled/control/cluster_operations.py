@@ -108,7 +108,7 @@ def forget(context: Context, *, node: str) -> Work:
     call = Inquiry(here.queries)
     deadline_s = now.mono_s + GONE_S
     while not here.members.is_down(member.node_id):
-        if not call.pursue(now, [member.node_id]):
+        if not call.advance(now, [member.node_id]):
             raise Refused(
                 f"{name} is not gone: it answers, although it is not linked with this node"
             )
@@ -205,7 +205,7 @@ def ping(context: Context, *, peer: str, wait_ms: WaitMs = PING_MS) -> Work:
     link.ask_time(now)
     asked_s = now.mono_s
     deadline_s = now.mono_s + wait_ms / 1000
-    while link.ended is None and (link.pulse.measured_s or 0.0) <= asked_s:
+    while link.ended is None and (link.heartbeat.measured_s or 0.0) <= asked_s:
         if now.mono_s >= deadline_s:
             raise TimedOut(f"{row['name']} did not answer within {wait_ms / 1000:g} s")
         now = yield deadline_s
@@ -215,9 +215,9 @@ def ping(context: Context, *, peer: str, wait_ms: WaitMs = PING_MS) -> Work:
             link.ask_time(now)
             asked_s = now.mono_s
     if link.ended is not None:
-        raise Refused(f"the link to {row['name']} ended: {link.ended.words}")
+        raise Refused(f"the link to {row['name']} ended: {link.ended.text}")
     about = {field: row[field] for field in ("node", "name", "address")}
-    return Answer({**about, "rtt_ms": round((link.pulse.rtt_s or 0.0) * 1000, 3)})
+    return Answer({**about, "rtt_ms": round((link.heartbeat.rtt_s or 0.0) * 1000, 3)})
 
 
 def _linked_peer(rows: list[dict[str, Any]], asked: str) -> dict[str, Any]:
@@ -335,7 +335,7 @@ def verify(
     deadline_s = now.mono_s + wait_ms / 1000
     if repair:
         exchange = Repair(node.links, [each.name for each in models])
-        while not exchange.pursue():
+        while not exchange.advance():
             if now.mono_s >= deadline_s:
                 raise TimedOut(
                     "timed out before all updates were exchanged; the exchange continues"
@@ -344,7 +344,7 @@ def verify(
         return Answer({"peers": len(node.links)})
     check = node.verifier.begin(models, now.wall_ms + VERIFY_AHEAD_MS)
     try:
-        while not node.verifier.pursue(check) and now.mono_s < deadline_s:
+        while not node.verifier.advance(check) and now.mono_s < deadline_s:
             now = yield deadline_s
     finally:  # also if the request is cancelled
         node.verifier.end(check)

@@ -35,7 +35,7 @@ Condition = Callable[[Instant], Iterator[str]]
 # Interval between queries to members that are not linked and reported missing updates.
 ASK_AGAIN_S = 0.2
 VALUE_CHARS = 60  # characters shown of an unexpected value
-STATE_WORDS = {"never": "not yet reached", "connecting": "being dialled"}
+STATE_TEXTS = {"never": "not yet reached", "connecting": "being dialled"}
 
 
 # --- conditions of `wait` ---
@@ -45,9 +45,9 @@ def peers_up(node: Node, daemon: DaemonInterface, wanted: int, now: Instant) -> 
     """At least `wanted` peers are linked."""
     up = len(node.links)
     if up < wanted:
-        words = f"{counted(up, 'peer')} up, waited for {wanted}"
+        message = f"{counted(up, 'peer')} up, waited for {wanted}"
         others = format_names(list(_peers_not_up(daemon, now)))
-        yield f"{words}: {others}" if others else words
+        yield f"{message}: {others}" if others else message
 
 
 def key_is(node: Node, name: str, key: str, wanted: bytes | None, now: Instant) -> Iterator[str]:
@@ -105,17 +105,17 @@ class Synced:
         """Return what is missing at members that are up but not linked. They are queried until they
         have everything."""
         members = self.node.members.known
-        unheard = self._survey.missing(now)
-        words = [f"{_name(members[node_id])} has not answered" for node_id in unheard]
+        silent = self._survey.missing(now)
+        lacking = [f"{_name(members[node_id])} has not answered" for node_id in silent]
         for node_id, answer in self._survey.inquiry.answers.items():
             if node_id in members and node_id not in self.node.links:
                 lacked = [name for name, times in answer.clocks.items() if self._lacks(name, times)]
                 if lacked:
-                    words.append(f"{_name(members[node_id])} lacks updates of {lacked[0]}")
-        if words and not unheard and now.mono_s >= self._asked_s + ASK_AGAIN_S:
+                    lacking.append(f"{_name(members[node_id])} lacks updates of {lacked[0]}")
+        if lacking and not silent and now.mono_s >= self._asked_s + ASK_AGAIN_S:
             self._asked_s = now.mono_s
             self._survey = Survey(self.node)
-        return words
+        return lacking
 
     def _lacks(self, model: str, times: Times | None) -> bool:
         """True if the clock `times` of a member does not cover what this node has of `model`."""
@@ -151,7 +151,7 @@ def _peers_not_up(daemon: DaemonInterface, now: Instant) -> Iterator[str]:
     receives everything through others."""
     for peer in daemon.peers(now):
         if peer["state"] not in ("up", "self", "full"):
-            state = STATE_WORDS.get(peer["state"], peer["state"])
+            state = STATE_TEXTS.get(peer["state"], peer["state"])
             why = f" ({peer['reason']})" if peer["reason"] else ""
             yield f"{peer['name'] or peer['address']} is {state}{why}"
 

@@ -39,7 +39,7 @@ from scuttled.control.watch import (
     text_of,
 )
 from scuttled.errors import DataError, Refused, UsageError
-from scuttled.models.events import ANYBODY, Events, Listener, check_name, read_cursor
+from scuttled.models.events import ANY_SOURCE, Events, Listener, check_name, read_cursor
 from scuttled.models.map import TTL_MS_MAX, Map, key_slot
 from scuttled.models.payload import check_value
 from scuttled.models.registry import whole
@@ -409,7 +409,7 @@ class EventStream(Stream):
         live: bool = False,
     ) -> None:
         if after is None:
-            heard = {**model.clock.copy_times(), ANYBODY: model.now_ms() * TICKS_PER_MS}
+            heard = {**model.clock.copy_times(), ANY_SOURCE: model.now_ms() * TICKS_PER_MS}
         else:
             heard = read_cursor(after)
         self.node = node
@@ -420,7 +420,7 @@ class EventStream(Stream):
             self._first.append(live_row(self._listener.cursor()))
 
     def has_news(self, now: Instant) -> bool:
-        return bool(self._first) or self._listener.has_something()
+        return bool(self._first) or self._listener.has_news()
 
     def part(self, now: Instant) -> Part:
         """Return the next events. There may be none, if many have other names."""

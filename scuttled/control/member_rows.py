@@ -7,7 +7,7 @@ systemd.
 
 from typing import Any, NamedTuple
 
-from scuttled.membership.addresses import is_somewhere
+from scuttled.membership.addresses import is_dialable
 from scuttled.membership.membership import Member
 from scuttled.membership.queries import Inquiry
 from scuttled.node.node import Node
@@ -36,7 +36,7 @@ class Survey:
             if node_id not in self.node.links and not members.is_down(node_id)
             if node_id not in members.stopped and node_id != members.author.node_id
         ]
-        return self.inquiry.pursue(now, wanted)
+        return self.inquiry.advance(now, wanted)
 
     def behind(self, node_id: NodeId) -> dict[str, int] | None:
         """Return, by model, how many updates of this node a member does not have on disk. None if
@@ -75,7 +75,7 @@ def member_rows(node: Node, survey: Survey, wall_ms: int) -> list[dict[str, Any]
                     "behind": {name: count for name, count in (behind or {}).items() if count},
                     "seen_ms": _seen_ms(node, survey, member, wall_ms), "life": member.life,
                     "version": member.version, **_key_facts(node, member.node_id),
-                    "reachable": is_somewhere(member.address),
+                    "reachable": is_dialable(member.address),
                 }
             )  # fmt: skip
     return rows + _without_rows(node, {str(row["node"]) for row in rows})
@@ -87,7 +87,7 @@ class Headcount(NamedTuple):
     known: int  # members that count, this node among them
     up: int
     silent: list[str]  # names of members that are down, and were not shut down on purpose
-    words: str  # such as `2 of 3 machines up; db1 silent for 20s`
+    summary: str  # such as `2 of 3 machines up; db1 silent for 20s`
 
 
 def headcount(node: Node, wall_ms: int) -> Headcount:
@@ -112,19 +112,19 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
         since_ms = _down_since_ms(node, member)
         age = "" if since_ms is None else format_duration(max(wall_ms - since_ms, 1000) / 1000)
         if state == "stopped":
-            words = f"{name} stopped {age} ago"
+            message = f"{name} stopped {age} ago"
         elif age:
-            words = f"{name} {'away' if state == 'away' else 'silent'} for {age}"
+            message = f"{name} {'away' if state == 'away' else 'silent'} for {age}"
         else:
-            words = f"{name} not reached yet"
-        missing.append((state != "silent", name, words))
+            message = f"{name} not reached yet"
+        missing.append((state != "silent", name, message))
     missing.sort()
     up = known - len(missing)
     silent = [name for is_expected, name, _ in missing if not is_expected]
-    words = f"{up:,} of {known:,} machines up"
+    message = f"{up:,} of {known:,} machines up"
     if missing:
-        words += f"; {format_names([each[-1] for each in missing])}"
-    return Headcount(known, up, silent, words)
+        message += f"; {format_names([each[-1] for each in missing])}"
+    return Headcount(known, up, silent, message)
 
 
 def _has_successor(node: Node, member: Member) -> bool:
@@ -192,7 +192,7 @@ def _seen_ms(node: Node, survey: Survey, member: Member, wall_ms: int) -> int | 
     """Return when the member was last up, in ms of the wall clock, or None if that is not known."""
     link = node.links.get(member.node_id)
     if link is not None:
-        return link.heard_at.wall_ms
+        return link.received_at.wall_ms
     if member.node_id in survey.inquiry.answers:
         return wall_ms
     return _down_since_ms(node, member)
@@ -205,7 +205,7 @@ def _down_since_ms(node: Node, member: Member) -> int | None:
         return stopped_ms
     if node.members.is_down(member.node_id):
         return node.members.verdicts[member.node_id].since_ms
-    return node.failure_detector.heard_ms(member.node_id)
+    return node.failure_detector.last_contact_ms(member.node_id)
 
 
 def _behind(node: Node, survey: Survey, member: Member) -> dict[str, int] | None:

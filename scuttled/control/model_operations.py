@@ -114,8 +114,8 @@ def model_drop(context: Context, *, model: str) -> Answer:
     node = context.node
     known = node.model(model)
     if model == DEFAULT_MODEL:
-        words = "model 'default' can't be dropped"
-        raise Refused(words, hint="scuttled del -m default --prefix ''")
+        message = "model 'default' can't be dropped"
+        raise Refused(message, hint="scuttled del -m default --prefix ''")
     if isinstance(known, Slots) and known.cleared:
         raise Refused(f"model '{model}' was dropped before")
     written = node.model_to_write(model, known.data_type, frees=True)

@@ -76,10 +76,10 @@ class AnswerFrames(protocol.FrameEncoder):
         most = protocol.FRAME_BYTES_MAX
         if size <= most:
             return frame
-        words = (
+        message = (
             f"the request is done, but its answer is too large: {size:,} bytes (at most {most:,})"
         )
-        return self.encode({"id": i, "error": DataError(words).fields})
+        return self.encode({"id": i, "error": DataError(message).fields})
 
     def rows(self, i: int, rows: Sequence[StreamRow], clock: Times) -> bytes:
         """Return the frames of a part of a stream, as many as it needs. A single row or clock
@@ -145,8 +145,8 @@ class Control:
     async def serve(self, stream: trio.abc.Stream) -> None:
         """Serve one connection and close it at the end. Raises nothing except Cancelled."""
         if len(self._open) >= CALLERS_MAX:
-            words = "control connection closed: too many connections (at most %d)"
-            logger.warning(words, CALLERS_MAX, extra=FROM_STRANGERS)
+            message = "control connection closed: too many connections (at most %d)"
+            logger.warning(message, CALLERS_MAX, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
         caller = Connection(self, stream)
@@ -214,7 +214,7 @@ class Connection:
         self._streams: dict[int, Stream] = {}  # by id of the request
         self._subscribed: dict[Event, Subscription] = {}  # what wakes the writer: see `_subscribe`
         self._writer = StreamWriter(stream)
-        self._bell = PromptWakeup(control.turn, self._write_at_once)
+        self._wakeup = PromptWakeup(control.turn, self._write_at_once)
         self._sent = Wakeup()  # rung when answers are handed to the socket
         self._last = False  # no more requests will be carried out
         self._greeted = False  # `hello` has succeeded
@@ -236,7 +236,7 @@ class Connection:
                 for i, stream in list(self._streams.items()):
                     if self._to_read == inf or not stream.is_finished_at_stop:
                         del self._streams[i]
-                self._bell.ring()
+                self._wakeup.ring()
         finally:
             for subscription in self._subscribed.values():
                 subscription.close()
@@ -250,7 +250,7 @@ class Connection:
         self._to_read = bytes_unread(self.stream)
         if self._receiving and not self._to_read:
             self._reading.cancel()
-        self._bell.ring()
+        self._wakeup.ring()
 
     # --- reading ---
 
@@ -278,8 +278,8 @@ class Connection:
                     await self._sent.wait()
                 await trio.lowlevel.checkpoint()
             if error is not None:
-                words = "control connection closed: %s"
-                logger.warning(words, error.message, extra=FROM_STRANGERS)
+                message = "control connection closed: %s"
+                logger.warning(message, error.message, extra=FROM_STRANGERS)
                 self._send(None, "error", error.fields)
                 return
 
@@ -400,7 +400,7 @@ class Connection:
                 self._send(i, "ok", {})
             case _:
                 assert_never(result)
-        self._bell.ring()
+        self._wakeup.ring()
 
     async def _finish(
         self,
@@ -420,7 +420,7 @@ class Connection:
                             self._check_waits()
                             self._waiting[i] = Waiting(operation, work, step)
                             self._subscribe()
-                            self._bell.ring()
+                            self._wakeup.ring()
                             return
                     except StopIteration as done:
                         self._handle([i], done.value, operation, began_s)
@@ -455,15 +455,15 @@ class Connection:
             fields = error.fields
         else:
             logger.error("operation %r failed", op, exc_info=error)
-            words = f"a bug in {op!r:.40}: {type(error).__name__}: {error}"
-            fields = {"code": SOFTWARE, "message": words, "hint": ""}
+            message = f"a bug in {op!r:.40}: {type(error).__name__}: {error}"
+            fields = {"code": SOFTWARE, "message": message, "hint": ""}
         self._send(i if type(i) is int else None, "error", fields)
 
     def _send(self, i: object, kind: str, fields: dict[str, Any]) -> None:
         """Append the frame of one answer and wake the writer."""
         self._answer_saved()
         self._answers += self._frames.answer(i, kind, fields)
-        self._bell.ring()
+        self._wakeup.ring()
 
     def _subscribe(self) -> None:
         """Have the writer woken by what an answer or a stream waits for, and by nothing else. So an
@@ -478,10 +478,10 @@ class Connection:
         for event in wanted - self._subscribed.keys():
             if event is Event.LOGGED:
                 # `ringer` is thread-safe, since any thread may log.
-                self._subscribed[event] = self.control.daemon.log.readers.add(self._bell.ringer())
+                self._subscribed[event] = self.control.daemon.log.readers.add(self._wakeup.ringer())
             else:
                 readers = self.node.watchers if event is Event.ACCEPTED else self.node.waiters
-                self._subscribed[event] = readers.add(self._bell.ring)
+                self._subscribed[event] = readers.add(self._wakeup.ring)
 
     # --- writing ---
 
@@ -526,7 +526,7 @@ class Connection:
                 deadlines = [waiting.deadline_s for waiting in self._waiting.values()]
                 deadlines += [stream.deadline_s for stream in self._streams.values()]
                 with trio.move_on_after(max(0.0, min(deadlines, default=inf) - now.mono_s)):
-                    await self._bell.wait()
+                    await self._wakeup.wait()
 
     def _is_awaited(self) -> bool:
         """True if a request waits for a condition, and its client for the answer. The client may

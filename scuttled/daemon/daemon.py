@@ -26,7 +26,7 @@ from scuttled.runtime.error_text import first_error
 from scuttled.runtime.signals import Signals, StopAsked
 from scuttled.runtime.threads import finish
 from scuttled.runtime.wakeup import Wakeup
-from scuttled.storage.directory import way_back
+from scuttled.storage.directory import restore_hint
 from scuttled.version import __version__
 
 logger = logging.getLogger(__name__)
@@ -58,7 +58,7 @@ def serve(
     except BaseExceptionGroup as group:
         error = first_error(group)
         if isinstance(error, StorageError | CantCreate) and not loaded.config.memory:
-            error.hint = way_back(Path(loaded.config.data)) or error.hint
+            error.hint = restore_hint(Path(loaded.config.data)) or error.hint
         raise error from group
 
 
@@ -105,7 +105,7 @@ class Daemon:
         """
         with self.environment.signals() as self._signals:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._heed_signals, nursery)
+                nursery.start_soon(self._handle_signals, nursery)
                 with self._coming_up:
                     try:
                         await self._live()
@@ -113,7 +113,7 @@ class Daemon:
                         logger.info("stopped by a signal while loading")
                 nursery.cancel_scope.cancel()
 
-    async def _heed_signals(self, nursery: trio.Nursery) -> None:
+    async def _handle_signals(self, nursery: trio.Nursery) -> None:
         """Handle signals for ever. Raises KeyboardInterrupt at a second SIGINT, which skips the
         grace period of the first."""
         while True:
@@ -215,7 +215,9 @@ class Daemon:
         """Print the exact command that adds another machine, as long as the cluster has only this
         node."""
         trust = parts.node.trust
-        is_alone = trust is not None and trust.stands_alone and not len(parts.gossip.dialer.targets)
+        is_alone = (
+            trust is not None and trust.is_standalone and not len(parts.gossip.dialer.targets)
+        )
         if not is_alone or self.config.insecure:
             return
         if not parts.peering.is_reachable:

@@ -336,7 +336,7 @@ class Peering:
 
     def _is_decided(self, target: Target | None) -> bool:
         if target is None or not target.peers:
-            return target is None or target.nowhere.state != "connecting"
+            return target is None or target.unresolved.state != "connecting"
         shown = self.dialer.targets.shown(target)
         return all(self._state(peer) in ("up", "self", "refused", FULL) for peer in shown)
 

@@ -129,8 +129,8 @@ class Reload:
                 with trio.fail_after(READ_S):
                     reading.set_result(await self._beside(prepare, limiter=self._reading))
             except trio.TooSlowError:
-                words = f"timed out after {READ_S:.0f} s reading the configuration"
-                reading.set_exception(ConfigError(words))
+                message = f"timed out after {READ_S:.0f} s reading the configuration"
+                reading.set_exception(ConfigError(message))
             except ScuttledError as error:
                 reading.set_exception(error)
 

@@ -62,8 +62,8 @@ class RuleRunner:
     def problems(self) -> list[Problem]:
         """Return a problem for each rule that currently fails."""
         return [
-            Problem("rule", f"{rule}: {words}", hint, about=str(rule))
-            for rule, (words, hint) in self._failures.items()
+            Problem("rule", f"{rule}: {message}", hint, about=str(rule))
+            for rule, (message, hint) in self._failures.items()
             if rule in self._wanted
         ]
 

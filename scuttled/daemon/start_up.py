@@ -45,7 +45,7 @@ from scuttled.runtime import systemd
 from scuttled.runtime.children import reap_orphans
 from scuttled.runtime.logs import change_logging, kept_lines, log_repeats
 from scuttled.runtime.signals import Signals
-from scuttled.runtime.wakeup import Wakeup, next_beat, sleep_to_beat
+from scuttled.runtime.wakeup import Wakeup, next_period, sleep_to_next_period
 from scuttled.storage.storage import Damaged
 from scuttled.transport.pki import Pki
 from scuttled.transport.streams import bound_address, socket_address, uid_of
@@ -67,13 +67,13 @@ LOAD_LOGGED_S = 1.0  # loads that take longer are logged with their duration
 LOAD_EXTENDS_S = 60  # by which each sign of progress extends systemd's start timeout
 
 EXPIRE_MIN_S = 0.001  # minimum time between two checks for expired entries
-LOOK_S = 5.0  # interval between checks for problems to log
+POLL_S = 5.0  # interval between checks for problems to log
 # A problem is logged once it has lasted this long: after a start, links take a moment to come up.
-STANDS_S = 10.0
+LOG_AFTER_S = 10.0
 # The code that finds these problems logs them at once and in more detail.
 LOGGED_ELSEWHERE = ("disk", "peer", "skew", "model", "future", "rule")
 # The start-up has already logged these problems, if they existed then.
-TOLD_AT_START = ("certificate",)
+LOGGED_AT_START = ("certificate",)
 
 
 class Parts:
@@ -123,8 +123,8 @@ class Parts:
             )
 
     def _warn_of(self, pki: Pki | None) -> None:
-        for words in pki.warnings(self._environment.now().wall_ms) if pki is not None else ():
-            logger.warning("%s", words)
+        for message in pki.warnings(self._environment.now().wall_ms) if pki is not None else ():
+            logger.warning("%s", message)
 
     async def open(self, state: State, stack: AsyncExitStack, leave: Callable[[], int]) -> None:
         """Create all parts; `stack` closes the listeners. Raises ScuttledError, StopAsked.
@@ -155,8 +155,8 @@ class Parts:
         state.keep(node)
         self.flusher = state.flusher  # None if the state is in memory only
         # Rung when the node's own rows in `_members` are due for an update.
-        self.tending = Wakeup()
-        node.tending.add(self.tending.ring)
+        self.maintenance = Wakeup()
+        node.maintenance.add(self.maintenance.ring)
 
         self.gossip = gossip = Gossip(
             node,
@@ -201,9 +201,9 @@ class Parts:
         # Functions that run until the daemon has stopped.
         self.tasks: list[Callable[[], Awaitable[object]]] = [
             self._keep_expiring,
-            self._keep_tending,
+            self._keep_maintaining,
             self._keep_verifying,
-            self._keep_counting,
+            self._keep_sampling,
             self._keep_logging_problems,
         ]
         if state.files is not None:
@@ -215,7 +215,7 @@ class Parts:
         if state.credentials is not None:
             self.tasks.append(gossip.dialer.keep_encrypting)
 
-        # What serves a connection, with its listeners.
+        # Each function that serves a connection, with its listeners.
         self.services: list[tuple[Callable[[Any], Awaitable[object]], Sequence[Listener]]] = [
             (gossip.serve, [*map(ThrottledListener, gossip_listeners)])
         ]
@@ -267,7 +267,7 @@ class Parts:
             return lambda: None
         adopt = credentials.adopting(pki)
 
-        def go_on() -> None:
+        def apply() -> None:
             adopt()
             self._warn_of(pki)
             if pki is not None and pki.leaf is not None:
@@ -277,7 +277,7 @@ class Parts:
                 )
             self.gossip.dialer.show_other_certificates()
 
-        return go_on
+        return apply
 
     def _load_node(self, state: State, listening: tuple[str, ...]) -> Node:
         """Return the node with all data from disk. Raises Damaged, StopAsked, StorageError."""
@@ -314,7 +314,7 @@ class Parts:
         began, steady_s = environment.now(), environment.steady_s()
         self._signals.check()
         node.begin(storage.load(note_progress) if storage else (), began.wall_ms)
-        node.look_at_clock(began, steady_s)  # from now on, it notices if the clock is set
+        node.check_clock(began, steady_s)  # from now on, it notices if the clock is set
         self._signals.check()
         took_s = environment.now().mono_s - began.mono_s
         if took_s > LOAD_LOGGED_S:
@@ -322,7 +322,7 @@ class Parts:
             logger.info("%s entries loaded in %.1f s", f"{keys:,}", took_s)
         return node
 
-    # --- upkeep: what is due again and again ---
+    # --- periodic tasks ---
 
     async def _keep_expiring(self) -> None:
         """Delete expired entries when they are due.
@@ -331,40 +331,40 @@ class Parts:
         meanwhile with a short lifetime is up to a second late.
         """
         while True:
-            now = self._look_at_clock()
+            now = self._check_clock()
             self.node.expire(now.wall_ms)
             due_ms = self.node.next_expiry_ms()
-            with trio.move_on_at(next_beat()):
+            with trio.move_on_at(next_period()):
                 if due_ms is None:
                     await trio.sleep_forever()
                 await trio.sleep(max(EXPIRE_MIN_S, (due_ms - now.wall_ms) / 1000))
 
-    def _look_at_clock(self) -> Instant:
+    def _check_clock(self) -> Instant:
         """Return the current time. The node checks first whether the wall clock was set, since
         expiry depends on it."""
         now = self._environment.now()
-        self.node.look_at_clock(now, self._environment.steady_s())
+        self.node.check_clock(now, self._environment.steady_s())
         return now
 
-    async def _keep_tending(self) -> None:
+    async def _keep_maintaining(self) -> None:
         """Run the node's own periodic work: its row in `_members`, queries to members, old
         deletions."""
         node = self.node
         while True:
-            now = self._look_at_clock()
+            now = self._check_clock()
             # Another live node has the same id. With storage, the flusher switches to a new one.
             if node.duplicate_id and self.flusher is None and node.author.another_id:
                 node_id, use_key = node.author.another_id()
                 use_key()
-                node.live_elsewhere(node_id, now.wall_ms)
-            node.tend(now)
+                node.change_id(node_id, now.wall_ms)
+            node.maintain(now)
             self.gossip.link_log.notices(node.notices)
             # Free replaced states in slices, so that other tasks can run in between.
             while node.replaced.free_some():
                 await trio.lowlevel.checkpoint()
-            soon_s = node.tend_in_s()
-            with trio.move_on_at(min(trio.current_time() + soon_s, next_beat())):
-                await self.tending.wait()
+            soon_s = node.maintain_in_s()
+            with trio.move_on_at(min(trio.current_time() + soon_s, next_period())):
+                await self.maintenance.wait()
 
     async def _keep_verifying(self) -> None:
         """Compare models with peers when requested, one slice at a time."""
@@ -375,7 +375,7 @@ class Parts:
             while self.node.verifier.step():
                 await trio.lowlevel.checkpoint()
 
-    async def _keep_counting(self) -> None:
+    async def _keep_sampling(self) -> None:
         """Measure rates, reap orphans in a container, and keep the status line and the watchdog of
         systemd up to date.
 
@@ -398,19 +398,19 @@ class Parts:
             if interval_s is not None:
                 systemd.notify("WATCHDOG=1", environ)
             with trio.move_on_after(interval_s or inf):
-                await sleep_to_beat()
+                await sleep_to_next_period()
 
     async def _keep_logging_problems(self) -> None:
         """Log each problem that `status` shows, once per occurrence."""
         problem_log = ProblemLog(LOGGED_ELSEWHERE)
         now = self._environment.now()
-        known = [found for found in self.status.problems(now) if found.code in TOLD_AT_START]
+        known = [found for found in self.status.problems(now) if found.code in LOGGED_AT_START]
         problem_log.news(known, now.mono_s, after_s=0)
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
             now = self._environment.now()
             problems = self.status.problems(now)
-            for problem in problem_log.news(problems, now.mono_s, after_s=STANDS_S):
+            for problem in problem_log.news(problems, now.mono_s, after_s=LOG_AFTER_S):
                 hint = f" (hint: {problem.hint})" if problem.hint else ""
                 logger.warning("%s%s", problem.words, hint)
 

@@ -74,8 +74,8 @@ class State:
             with suppress(StorageError):  # the first error is the one to report
                 storage.close()
             raise
-        for words in begun.warnings:
-            logger.warning("%s", words)
+        for message in begun.warnings:
+            logger.warning("%s", message)
         if storage.damage:
             _log_damage(storage, begun.identity)
         self._was = begun.was

@@ -21,10 +21,10 @@ from scuttled.environment import Environment
 from scuttled.gossip.dialer import INVITATION_HINT, REFUSAL_HINTS
 from scuttled.gossip.gossip import SKEW_MS, Gossip
 from scuttled.gossip.targets import FULL, PEERS_MAX, Peer, Target
-from scuttled.membership.addresses import is_elsewhere, is_somewhere, seen_hosts
+from scuttled.membership.addresses import is_dialable, is_elsewhere, seen_hosts
 from scuttled.membership.membership import Member
 from scuttled.membership.notices import Problem
-from scuttled.node.capacity import DISK_FULL, DISK_ROOM_HINT, ROOM_HINT
+from scuttled.node.capacity import DISK_FULL, DISK_SPACE_HINT, MEMORY_HINT
 from scuttled.node.clock_repair import TakenBack
 from scuttled.node.node import Node
 from scuttled.node.timekeeping import CLOCK_HINT
@@ -48,7 +48,7 @@ from scuttled.version import __version__
 # `status` and `health` show the problems, each with a hint, and the log does once they have lasted
 # for a while.
 
-HELD_UP_MS = 3_600_000  # how long deletions may wait before that is a problem
+BLOCKED_MS = 3_600_000  # how long deletions may wait before that is a problem
 LINKED_S = 5.0  # time after the start in which peers that are still being dialled are no problem
 LAG_S = 60.0  # how long a peer may leave updates unacknowledged
 CAPACITY_SHARE = 0.8  # share of the memory limit for keys above which that is a problem
@@ -113,7 +113,7 @@ class Diagnosis:
         if peer.node_id is not None and peer.node_id in self.node.links:
             return "up", ""
         reason = peer.reason
-        if peer is not target.nowhere and (why := target.nowhere.reason):
+        if peer is not target.unresolved and (why := target.unresolved.reason):
             reason = "; ".join(filter(None, (reason, f"{target.text}: {why}")))
         return ("down" if peer.state == "up" else peer.state), reason
 
@@ -123,13 +123,13 @@ class Diagnosis:
         """Yield everything that an operator should look at."""
         node = self.node
         yield from self._problems_of_machine(now)
-        if words := node.time.outlier:
-            yield Problem("clock", words, CLOCK_HINT)
-        if words := node.time.future:
-            yield Problem("ahead", words, CLOCK_HINT)
+        if message := node.time.outlier:
+            yield Problem("clock", message, CLOCK_HINT)
+        if message := node.time.future:
+            yield Problem("ahead", message, CLOCK_HINT)
         yield from self._alone(now)
         waiting = waiting_deletions(node, now.wall_ms)
-        if waiting["oldest_ms"] >= HELD_UP_MS and waiting["held_up_by"]:
+        if waiting["oldest_ms"] >= BLOCKED_MS and waiting["held_up_by"]:
             names = ", ".join(waiting["held_up_by"])
             age = format_duration(waiting["oldest_ms"] / 1000)
             hint = _start_or_forget(waiting["held_up_by"])
@@ -140,7 +140,7 @@ class Diagnosis:
                 hint = MEMBERS_HINT if model.is_system else SOURCES_HINT
                 # With the step, so that each step is logged again.
                 about = f"{model.name} {crowding.step}"
-                yield Problem("sources", crowding.words, hint, about=about)
+                yield Problem("sources", crowding.text, hint, about=about)
         for target in self.targets.wanted():
             yield from self._problems_of_target(target, now)
         for link in node.links.values():
@@ -148,33 +148,33 @@ class Diagnosis:
         count = headcount(node, now.wall_ms)
         if count.silent:
             about = " ".join(count.silent)
-            yield Problem("silent", count.words, _start_or_forget(count.silent), about=about)
+            yield Problem("silent", count.summary, _start_or_forget(count.silent), about=about)
 
     def _problems_of_machine(self, now: Instant) -> Iterator[Problem]:
         """Yield the problems with disk, memory, open files and certificates."""
         durability = self.node.durability
         capacity = self.node.capacity
         if durability.failing or durability.delay:
-            words = f"{durability.delay}: updates are kept in the journal meanwhile"
+            message = f"{durability.delay}: updates are kept in the journal meanwhile"
             if durability.failing:
-                words = f"disk failure: {durability.failing}"
-            yield Problem("disk", words, durability.way_out or DISK_HINT)
-        if not (capacity.disk_room or durability.failing):
-            yield Problem("size", DISK_FULL, DISK_ROOM_HINT)
+                message = f"disk failure: {durability.failing}"
+            yield Problem("disk", message, durability.hint or DISK_HINT)
+        if not (capacity.disk_space or durability.failing):
+            yield Problem("size", DISK_FULL, DISK_SPACE_HINT)
         elif (used := capacity.used()) >= capacity.most * CAPACITY_SHARE:
             size = f"{format_bytes(used)} of {format_bytes(capacity.most)}"
-            words = f"keys use {size} (storage.max_size); at the limit, writes are rejected"
-            yield Problem("size", words, ROOM_HINT)
+            message = f"keys use {size} (storage.max_size); at the limit, writes are rejected"
+            yield Problem("size", message, MEMORY_HINT)
         opened, most = self.gossip.environment.count_descriptors()
         if most and opened > most * DESCRIPTORS_SHARE:
-            words = f"{opened:,} of {most:,} files are open; at the limit, new connections wait"
-            yield Problem("descriptors", words, DESCRIPTORS_HINT.format(os.getpid()))
+            message = f"{opened:,} of {most:,} files are open; at the limit, new connections wait"
+            yield Problem("descriptors", message, DESCRIPTORS_HINT.format(os.getpid()))
         # The certificate that TLS makes from the node's own key never expires.
         credentials = self.gossip.gate.credentials
         if credentials is not None and credentials.pki is not None:
-            for words in credentials.pki.warnings(now.wall_ms):
-                about = words.partition(": ")[0]
-                yield Problem("certificate", words, credentials.pki.renewal, about=about)
+            for message in credentials.pki.warnings(now.wall_ms):
+                about = message.partition(": ")[0]
+                yield Problem("certificate", message, credentials.pki.renewal, about=about)
 
     def _alone(self, now: Instant) -> Iterator[Problem]:
         """Yield a problem if no linked node takes updates, although other nodes exist or are
@@ -190,9 +190,9 @@ class Diagnosis:
             for host, end in self.gossip.link_log.refused_lately(now)
             if end.code != Code.EXPELLED
         ][:NAMED_MAX]
-        reasons = [f"{host} was refused: {end.words}" for host, end in refused]
-        if turned_away := self.gossip.dialer.turned_away:
-            reasons.append(turned_away)
+        reasons = [f"{host} was refused: {end.text}" for host, end in refused]
+        if rejection := self.gossip.dialer.rejection:
+            reasons.append(rejection)
         if only_self := [t.text for t in self.targets if t.peers and not self.others_of(t)]:
             reasons.append(f"{', '.join(only_self)} leads to this node itself")
         if not (members or links or reasons or any(map(self.missing_of, self.targets))):
@@ -203,8 +203,8 @@ class Diagnosis:
             reasons.append(f"{', '.join(takers)} accepts no updates")
         if members:
             reasons.append(f"not linked: {format_names(sorted(map(_name, members)))}")
-        words = "; ".join(["no other node is linked: writes are not replicated", *reasons])
-        yield Problem("alone", words, self._alone_hint(members, [end for _, end in refused]))
+        message = "; ".join(["no other node is linked: writes are not replicated", *reasons])
+        yield Problem("alone", message, self._alone_hint(members, [end for _, end in refused]))
 
     def _is_starting(self, now: Instant) -> bool:
         return now.mono_s - self.began_s < LINKED_S
@@ -212,14 +212,14 @@ class Diagnosis:
     def _alone_hint(self, members: list[Member], refusals: list[End]) -> str:
         """Return the command that is most likely to establish a link."""
         hints = [p.hint for p in self.targets.peers() if p.state == "refused"]
-        if self.gossip.dialer.turned_away:
+        if self.gossip.dialer.rejection:
             hints.append(INVITATION_HINT)
         hints += [HINTS_FOR_US.get(end.code, "") for end in refusals]
         if hint := next(filter(None, hints), ""):
             return hint
         if self.targets:
             return "scuttled peers"
-        address = next(filter(is_somewhere, (member.address for member in members)), "")
+        address = next(filter(is_dialable, (member.address for member in members)), "")
         if not address:  # they have to dial this node
             return _start_or_forget([*map(_name, members)]) if members else "scuttled join ADDR"
         if is_loopback(parse_address(self.listen).host) and is_elsewhere(address):
@@ -231,36 +231,36 @@ class Diagnosis:
         for peer in self.missing_of(target):
             state, reason = self.state_of(target, peer)
             if state != "connecting" or not self._is_starting(now):
-                words = f"peer {peer.label} {STATES.get(state, state)}"
-                words = f"{words}: {reason}" if reason else words
-                yield Problem("peer", words, peer.hint, about=peer.label)
+                message = f"peer {peer.label} {STATES.get(state, state)}"
+                message = f"{message}: {reason}" if reason else message
+                yield Problem("peer", message, peer.hint, about=peer.label)
         if target.left_out:
-            words = f"{target.text} has {target.left_out} more addresses than can be dialled"
+            message = f"{target.text} has {target.left_out} more addresses than can be dialled"
             hint = f"configure fewer peers (at most {PEERS_MAX})"
-            yield Problem("peers", words, hint, about=target.text)
+            yield Problem("peers", message, hint, about=target.text)
 
 
 def _problems_of_link(link: Link, now: Instant) -> Iterator[Problem]:
     """Yield the problems of a link that is up."""
     assert link.peer is not None
     who = link.peer.name
-    if abs(link.pulse.skew_ms) >= SKEW_MS:
-        words = f"the clock of {who} differs by {link.pulse.skew_ms / 1000:.1f} s"
-        yield Problem("skew", words, CLOCK_HINT, about=who)
+    if abs(link.heartbeat.skew_ms) >= SKEW_MS:
+        message = f"the clock of {who} differs by {link.heartbeat.skew_ms / 1000:.1f} s"
+        yield Problem("skew", message, CLOCK_HINT, about=who)
     lag_s = link.exchange.lag_s(now)
     if lag_s >= LAG_S:
         lag = link.exchange.lag
-        words = f"{who} has not acknowledged {lag:,} updates for {format_duration(lag_s)}"
-        yield Problem("lag", words, f"on {who}: scuttled status", about=who)
+        message = f"{who} has not acknowledged {lag:,} updates for {format_duration(lag_s)}"
+        yield Problem("lag", message, f"on {who}: scuttled status", about=who)
     for model, why in link.exchange.stopped.items():
-        words = f"model {model} with {who}: {why}"
-        yield Problem("model", words, MODEL_HINT, about=f"{who} {model}")
+        message = f"model {model} with {who}: {why}"
+        yield Problem("model", message, MODEL_HINT, about=f"{who} {model}")
     for session in link.exchange.sessions.values():
         if session.refused:
             model = session.model.name
-            words = f"updates in {model} from {who} are {session.why_refused}"
+            message = f"updates in {model} from {who} are {session.why_refused}"
             code, hint = ("doubted", DOUBT_HINT) if session.doubts else ("future", CLOCK_HINT)
-            yield Problem(code, words, hint, about=f"{who} {model}")
+            yield Problem(code, message, hint, about=f"{who} {model}")
 
 
 def listening_problems(
@@ -277,16 +277,16 @@ def listening_problems(
         has_port = wanted.port in [address.port for address in actual]
         if is_loopback(wanted.host) or (has_port and not is_narrower):
             return []
-        words = f"this node listens on {where} (set by systemd), not on {config.listen}"
-        return [Problem("listen", words, "scuttled config show --origin")]
+        message = f"this node listens on {where} (set by systemd), not on {config.listen}"
+        return [Problem("listen", message, "scuttled config show --origin")]
     if not systemd.listens(environment.environ):
         return []
     service, call = systemd.service_of(read_proc(Path("/proc/self/cgroup")))
     if not (units := systemd.idle_gossip_units(service, call)):
         return []
     named = " ".join(units)
-    words = f"this node listens on {where} only: {named} is enabled but did not start"
-    return [Problem("listen", words, f"{call} stop {service}; {call} start {named} {service}")]
+    message = f"this node listens on {where} only: {named} is enabled but did not start"
+    return [Problem("listen", message, f"{call} stop {service}; {call} start {named} {service}")]
 
 
 def waiting_deletions(node: Node, wall_ms: int) -> dict[str, Any]:
@@ -294,7 +294,7 @@ def waiting_deletions(node: Node, wall_ms: int) -> dict[str, Any]:
     the names of the members that have not confirmed them."""
     slots = [model for model in node.user_models() if isinstance(model, Slots)]
     died = {model.name: at_ms for model in slots if (at_ms := model.first_died_ms) is not None}
-    waits = node.cleanup.holding_up(died, wall_ms) if died else []
+    waits = node.cleanup.blocking_members(died, wall_ms) if died else []
     return {
         "count": sum(model.tombstones for model in slots),
         "oldest_ms": wall_ms - min(died.values(), default=wall_ms),
@@ -392,7 +392,7 @@ class Status:
         line = f"{up}/{others} peers, {keys:,} keys, lag {lag:,}"
         count = headcount(self.node, self.gossip.now().wall_ms)
         if count.up < count.known:
-            line = f"{count.words}; {line}"
+            line = f"{count.summary}; {line}"
         if self._refused:
             line += f"; reload failed: {self._refused}"
         elif self._waiting:
@@ -410,7 +410,7 @@ class Status:
         problems = self.problems(now)
         used, most = self.gossip.environment.count_descriptors()
         return {
-            "summary": count.words,
+            "summary": count.summary,
             "node": node.author.node_id.hex(),
             "life": node.author.life,
             "name": config.name,
@@ -427,7 +427,7 @@ class Status:
             "control": config.socket,
             "peers_up": up,
             "peers_configured": others,
-            "links_in_the_clear": sum(link.channel.in_the_clear for link in node.links.values()),
+            "links_in_the_clear": sum(link.channel.is_plaintext for link in node.links.values()),
             "invitations": node.trust.invitations.count(now.wall_ms) if node.trust else 0,
             "links": self.peers(now),
             **self.counts()._asdict(),
@@ -436,7 +436,7 @@ class Status:
             "rate_in": rate_in,
             "rate_out": rate_out,
             "skew_ms": max(
-                (link.pulse.skew_ms for link in node.links.values()), key=abs, default=0
+                (link.heartbeat.skew_ms for link in node.links.values()), key=abs, default=0
             ),
             "future": node.future,
             "doubted": dict(node.doubted),
@@ -532,14 +532,14 @@ def _link_facts(link: Link | None, address: str, now: Instant) -> dict[str, Any]
     """Return the fields of a row that a link to the peer determines."""
     if link is None or link.peer is None:
         return {}
-    rtt_s = link.pulse.rtt_s
+    rtt_s = link.heartbeat.rtt_s
     return {
         "node": link.peer.node_id.hex(),
         "name": link.peer.name,
         "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
         "lag": link.exchange.lag,
         "lag_ms": round(link.exchange.lag_s(now) * 1000),
-        "seen_ms": link.heard_at.wall_ms,
+        "seen_ms": link.received_at.wall_ms,
         "version": link.peer.version,
         "hint": "",
         "reachable": bool(link.dialled or address),

@@ -204,8 +204,8 @@ class ConnectionGate:
                     "it is not encrypted (hint: while a cluster moves to TLS, start this daemon "
                     "with --insecure to accept it)"
                 )
-                words = "this port accepts only TLS, not unencrypted connections"
-                answer = ErrorMessage(Code.TLS, words)
+                message = "this port accepts only TLS, not unencrypted connections"
+                answer = ErrorMessage(Code.TLS, message)
         logger.warning("connection from %s closed: %s", where, why, extra=FROM_STRANGERS)
         if answer is not None:
             await stream.send_all(codec.encode(answer))

@@ -45,13 +45,13 @@ RETRY_MAX_S = 30.0
 DIAL_S = 10.0  # time limit for a connection
 # Range of the time after which a peer that has enough links is asked again.
 FULL_S = (2700.0, 4500.0)
-PARTED_S = 2.0  # for last messages on the links of a target that was removed
+REMOVED_CLOSING_S = 2.0  # for last messages on the links of a target that was removed
 
 LOOK_UP_S = 5.0  # a look-up that takes longer is displayed; it goes on
 # Time between two look-ups of a name that leads to a linked peer, and of one that leads to none.
 # After each failed dial it is looked up, too.
-LOOK_AGAIN_S = 30.0
-LOOK_SOON_S = 5.0
+RESOLVE_INTERVAL_S = 30.0
+RESOLVE_SOON_S = 5.0
 # The resolver reports one of these errors if a name does not exist, or has no address. Any other
 # error (no server answers) says nothing about the name, so the known addresses stay.
 UNKNOWN_NAME = {socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)}
@@ -101,7 +101,7 @@ class Dialer:
         self.is_leaving = False  # nothing more is dialled
         self.failures = 0  # failed dials so far
         # Which inviter has refused this node, and why; "" after an invitation was accepted.
-        self.turned_away = ""
+        self.rejection = ""
         # Called when an invitation was accepted, with the target and the peer that did so.
         self.on_joined: Callable[[Target, Peer], None] = lambda target, peer: None
 
@@ -121,11 +121,11 @@ class Dialer:
             self._nursery.start_soon(self._keep_dialling, target)
         return target
 
-    def part(self, text: str, words: str) -> Target | None:
+    def part(self, text: str, message: str) -> Target | None:
         """Stop dialling an address, and close its links. Returns None if it is no target."""
         target = self.targets.remove(text)
         if target is not None:
-            target.part(words)
+            target.part(message)
         return target
 
     def leave(self) -> None:
@@ -141,7 +141,7 @@ class Dialer:
 
         Looks up where the target leads, again and again, and starts a task for each new address.
         """
-        backoff = Backoff(RETRY_FIRST_S, LOOK_SOON_S, self.environment.rng.uniform)
+        backoff = Backoff(RETRY_FIRST_S, RESOLVE_SOON_S, self.environment.rng.uniform)
         async with trio.open_nursery() as nursery:
             with target.dialling:
                 while True:
@@ -154,10 +154,10 @@ class Dialer:
                     else:
                         backoff.reset()
                         is_linked = any(map(self.targets.is_linked, target.peers.values()))
-                        pause_s = LOOK_AGAIN_S if is_linked else LOOK_SOON_S
+                        pause_s = RESOLVE_INTERVAL_S if is_linked else RESOLVE_SOON_S
                     with trio.move_on_after(pause_s):
                         await target.stale.wait()
-            nursery.cancel_scope.deadline = trio.current_time() + PARTED_S
+            nursery.cancel_scope.deadline = trio.current_time() + REMOVED_CLOSING_S
 
     async def _look_up(self, target: Target) -> list[str] | None:
         """Return the addresses of all names of a target, or None if no name server answers.
@@ -180,18 +180,18 @@ class Dialer:
             hint = failure.hint
         else:
             hint = f"if the name is wrong: scuttled part {quote(target.text)}"
-        self._note_nowhere(target, describe(failure), hint)
+        self._note_unresolved(target, describe(failure), hint)
         is_unknown = isinstance(failure, ConfigError) or failure.errno in UNKNOWN_NAME
         return [] if is_unknown else None
 
     async def _report_slow_look_up(self, target: Target) -> None:
         await trio.sleep(LOOK_UP_S)
-        self._note_nowhere(target, f"name look-up timed out after {LOOK_UP_S:.0f} s")
+        self._note_unresolved(target, f"name look-up timed out after {LOOK_UP_S:.0f} s")
 
-    def _note_nowhere(self, target: Target, reason: str, hint: str = "") -> None:
-        if reason != target.nowhere.reason:
+    def _note_unresolved(self, target: Target, reason: str, hint: str = "") -> None:
+        if reason != target.unresolved.reason:
             logger.info("peer %s: %s", target.text, reason)
-        target.nowhere.fails("down", reason, hint)
+        target.unresolved.fails("down", reason, hint)
         self.node.waiters.wake()  # `join` may wait for the result
 
     # --- addresses ---
@@ -232,7 +232,7 @@ class Dialer:
         """
         while True:
             link = await self._dial(peer, target, is_trial=is_trial)
-            if link is None or not self._wants_another_way(peer, link):
+            if link is None or not self._needs_other_transport(peer, link):
                 break
         peer.is_needed = False
         if link is not None:
@@ -264,6 +264,7 @@ class Dialer:
         purpose = TRIAL if is_trial else ""
         if peer.chosen is None:
             purpose = NEEDED if peer.is_needed else WANTED
+        is_unproven = peer.chosen is not None and not channel.key
         link = peer.link = Link(
             self.node,
             dialled=peer.label,
@@ -272,7 +273,7 @@ class Dialer:
             ends=ends_of(stream, peer.address),
             secret=invitation.secret if invitation is not None and is_inviter else b"",
             purpose=purpose,
-            vet=self._check_is_member if peer.chosen is not None and not channel.key else None,
+            check_peer=self._check_is_member if is_unproven else None,
         )
         try:
             await self._run_link(link, stream)
@@ -290,10 +291,10 @@ class Dialer:
         """
         if there.node_id not in self.node.members.known:
             mine = self.node.settings.name
-            words = (
+            message = (
                 f"{there.name} is not a member of the cluster of {mine}, which expected one there"
             )
-            raise Refusal(Code.PROBED, words)
+            raise Refusal(Code.PROBED, message)
 
     async def _connect(
         self, peer: Peer, invitation: Invitation | None, *, must_encrypt: bool
@@ -359,7 +360,7 @@ class Dialer:
         if trust is None or credentials is None or peer.node_id is None:
             return False
         is_known = credentials.pki is not None or trust.is_member(peer.node_id)
-        return is_known and peer.takes_tls and peer.way is not Way.IN_THE_CLEAR
+        return is_known and peer.takes_tls and peer.way is not Way.PLAINTEXT
 
     def wants_tls(self, link: Link) -> bool:
         """Return whether the peer accepts only TLS, and this node can use it."""
@@ -367,7 +368,7 @@ class Dialer:
         can_encrypt = self._gate.credentials is not None and not link.channel.encrypted
         return bool(link.dialled) and end is not None and end.code == Code.TLS and can_encrypt
 
-    def _wants_another_way(self, peer: Peer, link: Link) -> bool:
+    def _needs_other_transport(self, peer: Peer, link: Link) -> bool:
         """Note how the peer wants to be dialled, if its refusal of the link shows that.
 
         Returns whether to dial it again at once.
@@ -389,18 +390,18 @@ class Dialer:
             # Only the node itself may say that it does not know our key. Otherwise anyone who
             # answers by TLS with a key could make this node go on without encryption.
             is_itself = peer.node_id is not None and link.channel.key == trust.key_of(peer.node_id)
-            in_the_clear = self.insecure and end.by_peer and is_itself
-            peer.way = Way.IN_THE_CLEAR if in_the_clear else Way.USUAL
+            is_plaintext = self.insecure and end.by_peer and is_itself
+            peer.way = Way.PLAINTEXT if is_plaintext else Way.USUAL
         return False
 
     async def keep_encrypting(self) -> None:
         """Encrypt links whenever the set of accepted keys has changed. Never returns."""
         news = Wakeup()
-        with self.node.trusting.add(news.ring):
+        with self.node.trust_changed.add(news.ring):
             while True:
                 await news.wait()
                 for peer in self.targets.dialled():
-                    if peer.way is Way.IN_THE_CLEAR:  # it may know our key by now
+                    if peer.way is Way.PLAINTEXT:  # it may know our key by now
                         peer.way = Way.USUAL
                 self.encrypt_links()
 
@@ -408,7 +409,7 @@ class Dialer:
         """Close the unencrypted links that could use TLS. They are dialled again at once."""
         for peer in self.targets.dialled():
             link = peer.link
-            if link is not None and link.up and link.channel.in_the_clear and self._knows(peer):
+            if link is not None and link.up and link.channel.is_plaintext and self._knows(peer):
                 link.close(Code.AFRESH, "reconnecting with encryption")
 
     def show_other_certificates(self) -> None:
@@ -461,24 +462,24 @@ class Dialer:
         """Record why a link has ended that this node had dialled."""
         assert link.ended is not None
         if link.peer is not None:
-            peer.met(link.peer)
+            peer.on_connected(link.peer)
         if link.up:
-            peer.seen_ms = link.heard_at.wall_ms
+            peer.seen_ms = link.received_at.wall_ms
         code = link.ended.code
-        words = link.ended.words
+        message = link.ended.text
         if code == Code.SELF:
             if peer.state != "self":
                 logger.debug("peer %s: that address is this node", peer.label)
             peer.fails("self", "")
             peer.node_id = None
         elif code in REFUSAL_HINTS:
-            peer.fails("refused", words, REFUSAL_HINTS[code])
+            peer.fails("refused", message, REFUSAL_HINTS[code])
         elif self.targets.is_linked(peer):  # by another dial, or by one of the peer
             peer.is_up()
         elif code == Code.FULL and link.ended.by_peer:
-            peer.fails(FULL, words)
+            peer.fails(FULL, message)
         else:
-            peer.fails("down", words)
+            peer.fails("down", message)
 
     def _settle_invitation(self, target: Target, peer: Peer, link: Link) -> None:
         """Stop using an invitation that was accepted or refused.
@@ -490,18 +491,18 @@ class Dialer:
         # The link may be older than the invitation, and to another node.
         is_invited = invitation is not None and link.channel.key == invitation.key
         if is_invited and link.peer is not None:
-            peer.met(link.peer)
-            self.turned_away = ""
+            peer.on_connected(link.peer)
+            self.rejection = ""
             self.targets.joined(target, peer)
             self.on_joined(target, peer)
         if link.ended is not None and link.ended.code == Code.INVITATION:
             # Showing it again would change nothing.
             target.invitation = None
             if target.origin == INVITED:
-                words = link.ended.words
-                self.turned_away = f"the invitation from {target.text} was refused: {words}"
-                logger.warning("%s (hint: %s)", self.turned_away, INVITATION_HINT)
-                self.part(target.text, words)
+                message = link.ended.text
+                self.rejection = f"the invitation from {target.text} was refused: {message}"
+                logger.warning("%s (hint: %s)", self.rejection, INVITATION_HINT)
+                self.part(target.text, message)
 
     # --- all links, whichever end has dialled ---
 
@@ -509,7 +510,7 @@ class Dialer:
         assert link.peer is not None
         dialled = self.targets.peer_of(link)
         if dialled is not None:
-            dialled.met(link.peer)
+            dialled.on_connected(link.peer)
         for target, peer in list(self.targets.leading_to(link)):
             if self.targets.is_linked(peer):
                 peer.is_up()
@@ -522,6 +523,6 @@ class Dialer:
         A configured peer may have dialled this node.
         """
         for _, peer in self.targets.leading_to(link):
-            peer.lost(link.heard_at.wall_ms)
+            peer.lost(link.received_at.wall_ms)
             if peer.link is not link:
                 peer.hurry.ring()

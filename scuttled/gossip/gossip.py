@@ -43,7 +43,7 @@ from scuttled.transport.tls import Credentials
 
 logger = logging.getLogger(__name__)
 
-WHEREVER = ("0.0.0.0", "[::]")  # noqa: S104  (a peer's; it is not listened there)
+WILDCARD_HOSTS = ("0.0.0.0", "[::]")  # noqa: S104  (a peer's; it is not listened there)
 LINKS_MAX = 512  # incoming connections; further ones are closed at once
 SKEW_MS = 500  # difference between two clocks from which it is logged
 REFUSED_S = 2 * RETRY_MAX_S  # a peer that was refused would have tried again after this time
@@ -167,8 +167,8 @@ class Gossip:
         except* Exception as group:
             logger.exception("a bug in the link with %s", who)
             if link.ended is None:
-                words = describe_bug(first_error(group))
-                link.ended = End(Code.PROTOCOL, words, by_peer=False)
+                message = describe_bug(first_error(group))
+                link.ended = End(Code.PROTOCOL, message, by_peer=False)
         finally:
             was_up = link.up
             self._open.pop(link, None)
@@ -184,10 +184,10 @@ class Gossip:
         """Return why a stream has broken. trio keeps the kernel's error as the cause of its own."""
         cause = error.__cause__
         credentials = self.gate.credentials
-        if credentials is not None and (words := credentials.certificate_refused(cause)):
-            return End(Code.CERTIFICATE, words, by_peer=True)
-        words = describe(cause if isinstance(cause, OSError) else error)
-        return End(Code.PROTOCOL, words, by_peer=True)
+        if credentials is not None and (message := credentials.certificate_refused(cause)):
+            return End(Code.CERTIFICATE, message, by_peer=True)
+        message = describe(cause if isinstance(cause, OSError) else error)
+        return End(Code.PROTOCOL, message, by_peer=True)
 
     async def _read(
         self, link: Link, stream: trio.abc.Stream, place: PendingConnection | None
@@ -200,10 +200,10 @@ class Gossip:
                 await ending(link.awaits)
                 data = b""
             elif not (data := await reader.receive()):
-                words = "the connection was closed"
+                message = "the connection was closed"
                 if link.peer is None:
-                    words = f"{words} before HELLO, after {link.bytes_in} bytes"
-                link.ended = End(Code.PROTOCOL, words, by_peer=True)
+                    message = f"{message} before HELLO, after {link.bytes_in} bytes"
+                link.ended = End(Code.PROTOCOL, message, by_peer=True)
                 break
             with self.turn:
                 was_up = link.up
@@ -225,22 +225,22 @@ class Gossip:
                     self.dialer.encrypt_links()
                 if len(link.exchange.stopped) > stopped:
                     self.link_log.models_stopped(link, stopped)
-                skew_ms = link.pulse.skew_ms
+                skew_ms = link.heartbeat.skew_ms
                 if link.peer is not None and abs(skew_ms) >= SKEW_MS and not is_skew_logged:
                     is_skew_logged = True
-                    words = "the clock of %s differs by %.1f s from ours"
-                    logger.warning(words, link.peer.name, skew_ms / 1000)
+                    message = "the clock of %s differs by %.1f s from ours"
+                    logger.warning(message, link.peer.name, skew_ms / 1000)
                 if self.node.notices:
                     self.link_log.notices(self.node.notices)
                 self.node.waiters.wake()
         link.wake()
 
-    async def leave(self, words: str) -> None:
+    async def leave(self, message: str) -> None:
         """Close every link with a message, and accept no new ones. Returns when all are closed."""
         self._leaving = True
         self.dialer.leave()
         for link in tuple(self._open):
-            link.close(Code.LEAVING, words)
+            link.close(Code.LEAVING, message)
         while self._open:
             await self._closed.wait()
 
@@ -260,7 +260,7 @@ class Gossip:
         said = (member.address if member is not None else "") or link.peer.address
         host = said.rpartition(":")[0]
         came_from = self._open.get(link, "").rpartition(":")[0]
-        if host in WHEREVER and came_from:
+        if host in WILDCARD_HOSTS and came_from:
             return f"{came_from}{said.removeprefix(host)}"
         return said
 
@@ -300,19 +300,19 @@ class LinkLog:
                 log = logger.info
             else:
                 log = logger.warning
-            log("link to %s closed after %.0f s: %s", link.peer.name, age_s, end.words)
+            log("link to %s closed after %.0f s: %s", link.peer.name, age_s, end.text)
         elif end.code == Code.DUPLICATE:
-            logger.debug("second link with %s closed: %s", who, end.words)
+            logger.debug("second link with %s closed: %s", who, end.text)
         elif link.dialled:
             # The dialer displays the reason of the last failure until there is another one. So the
             # same reason is not logged again.
             peer = self._targets.peer_of(link)
-            if peer is None or _without_numbers(peer.reason) != _without_numbers(end.words):
+            if peer is None or _without_numbers(peer.reason) != _without_numbers(end.text):
                 log = logger.warning if peer is None or peer.chosen is None else logger.debug
-                log("peer %s: %s", link.dialled, end.words)
+                log("peer %s: %s", link.dialled, end.text)
         elif end.code not in REFUSAL_HINTS or self._is_first_refusal(who, end):
             closed = "connection from %s closed: %s"
-            logger.warning(closed, who, end.words, extra=FROM_STRANGERS)
+            logger.warning(closed, who, end.text, extra=FROM_STRANGERS)
 
     def _is_first_refusal(self, who: str, end: End) -> bool:
         """Record that a node has dialled us and was refused.
@@ -340,21 +340,21 @@ class LinkLog:
         assert link.peer is not None
         news = list(link.exchange.stopped.items())[known:]
         # A program has models, but no rows of members. That is normal.
-        stopped = [(name, words) for name, words in news if not name.startswith("_")]
+        stopped = [(name, message) for name, message in news if not name.startswith("_")]
         if stopped:
-            (name, words), *others = stopped
+            (name, message), *others = stopped
             more = f" (and {len(others)} other models)" if others else ""
             line = "model %s is not synchronized with %s: %s%s"
-            logger.warning(line, name, link.peer.name, words, more)
+            logger.warning(line, name, link.peer.name, message, more)
 
     def notices(self, notices: Notices) -> None:
         """Log the new messages of the node."""
-        for words in notices.warnings:
-            logger.warning("%s", words)
-        for words in notices.news:
-            logger.info("%s", words)
+        for message in notices.warnings:
+            logger.warning("%s", message)
+        for message in notices.news:
+            logger.info("%s", message)
         notices.clear()
 
 
-def _without_numbers(words: str) -> str:
-    return re.sub("[0-9.]+", "", words)
+def _without_numbers(message: str) -> str:
+    return re.sub("[0-9.]+", "", message)

@@ -44,7 +44,7 @@ from scuttled.protocol.link import Link
 from scuttled.protocol.messages import FULL, NEEDED, WANTED, Code
 from scuttled.replica.update import Instant, NodeId
 from scuttled.runtime.error_text import describe
-from scuttled.runtime.wakeup import Wakeup, next_beat
+from scuttled.runtime.wakeup import Wakeup, next_period
 
 logger = logging.getLogger(__name__)
 
@@ -58,11 +58,11 @@ TRIAL_S = 3.0  # for the link of a cold dial to bring news
 SWAPPED = 0.1  # share of these links that stay although they brought none
 
 PATIENCE_S = 1.0  # for a dial, before another one is begun in its place
-# Pause after a failed dial. It doubles each time, up to AGAIN_MAX_S if at most one link is missing,
-# and up to AGAIN_SOON_S if more are.
-AGAIN_FIRST_S = 0.1
-AGAIN_MAX_S = 30.0
-AGAIN_SOON_S = 2.0
+# Pause after a failed dial. It doubles each time, up to RETRY_MAX_S if at most one link is missing,
+# and up to RETRY_SOON_S if more are.
+RETRY_FIRST_S = 0.1
+RETRY_MAX_S = 30.0
+RETRY_SOON_S = 2.0
 MEMBER_FIRST_S = 1.0  # the same for dials of one member
 MEMBER_MAX_S = 60.0
 FULL_S = 600.0  # a member that had enough links is dialled again after this time
@@ -106,9 +106,9 @@ class Neighbours:
         # Members whose last dials led to no link: the pauses, and when the last one ends.
         self._failed: dict[NodeId, tuple[Backoff, float]] = {}
         # Between dials of any member.
-        self._backoff = Backoff(AGAIN_FIRST_S, AGAIN_MAX_S, rng.uniform)
+        self._backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S, rng.uniform)
         # True while links are missing, but there is no member to dial.
-        self._found_nobody = False
+        self._found_no_peer = False
         # The last cold dial led to this member, which seemed to be alive.
         self._cold: NodeId | None = None
         self._cold_failed = False
@@ -135,7 +135,7 @@ class Neighbours:
                 if not self._dialer.is_leaving:
                     for dial in self.choose(self._environment.now()):
                         nursery.start_soon(self._dial, dial)
-                with trio.move_on_at(next_beat()):  # even if no link comes or goes
+                with trio.move_on_at(next_period()):  # even if no link comes or goes
                     await self._changed.wait()
 
     def choose(self, now: Instant) -> list[Dial]:
@@ -163,8 +163,8 @@ class Neighbours:
 
     def _close(self, neighbours: Iterable[Neighbour]) -> None:
         for each in neighbours:
-            words = f"{self._node.settings.name} has enough links"
-            self._node.links[each.node_id].close_unneeded(words)
+            message = f"{self._node.settings.name} has enough links"
+            self._node.links[each.node_id].close_unneeded(message)
 
     # --- what it knows ---
 
@@ -224,7 +224,7 @@ class Neighbours:
         For example, it is behind a firewall together with some members. Then it needs the
         configured peers even if these have enough links.
         """
-        return self._found_nobody or self._cold_failed
+        return self._found_no_peer or self._cold_failed
 
     # --- members to dial ---
 
@@ -233,7 +233,7 @@ class Neighbours:
         coming = sum(now_s - since_s < PATIENCE_S for since_s in self._dialling.values())
         lacking = self.links - len(self._settled(neighbours, now_s)) - coming
         if lacking <= 0:
-            self._found_nobody = False
+            self._found_no_peer = False
         lacking = max(lacking, 0) if now_s >= self._fill_s else 0
         is_cold = now_s >= self._cold_s
         if not (lacking or is_cold):
@@ -246,7 +246,7 @@ class Neighbours:
         ready = [n for n in free if n not in self._failed or now_s >= self._failed[n][1]]
         ready.sort(key=lambda node_id: members[node_id])  # those that seem to be dead come last
         if len(ready) < lacking:
-            self._found_nobody = not self._dialling
+            self._found_no_peer = not self._dialling
         dials = [Dial(node_id) for node_id in ready[:lacking]]
         if is_cold:
             self._cold_s = now_s + self._rng.uniform(*COLD_S)
@@ -309,7 +309,7 @@ class Neighbours:
         backoff, _ = self._failed.get(node_id, (self._member_backoff(), 0.0))
         self._failed[node_id] = (backoff, now.mono_s + backoff.next_s())
         lacks_one = len(self._settled(self.neighbours(), now.mono_s)) >= self.links - 1
-        self._backoff.max_s = AGAIN_MAX_S if lacks_one else AGAIN_SOON_S
+        self._backoff.max_s = RETRY_MAX_S if lacks_one else RETRY_SOON_S
         self._fill_s = now.mono_s + self._backoff.next_s()
 
     def _member_backoff(self) -> Backoff:

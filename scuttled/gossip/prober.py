@@ -26,14 +26,15 @@ from scuttled.protocol.link import Link
 from scuttled.protocol.messages import PROBE, PROBES
 from scuttled.replica.update import Instant
 from scuttled.runtime.error_text import describe
-from scuttled.runtime.wakeup import sleep_to_beat
+from scuttled.runtime.wakeup import sleep_to_next_period
 from scuttled.transport.streams import ends_of
 
 logger = logging.getLogger(__name__)
 
 FIRST_S = (0.5, 2.0)  # after a link came up
-AGAIN_S = (0.75 * PROBE_S, 1.25 * PROBE_S)  # between two probes of one peer
-IN_VAIN_S = 20.0  # after the first probe of a peer that can't be dialled; it doubles each time
+INTERVAL_S = (0.75 * PROBE_S, 1.25 * PROBE_S)  # between two probes of one peer
+# Pause after the first probe of a peer that can't be dialled. It doubles each time.
+UNREACHABLE_RETRY_S = 20.0
 DIAL_S = 5.0  # time limit for the connection and the handshake of a probe
 PROBES_AT_ONCE = 4
 
@@ -46,7 +47,7 @@ class Schedule:
     candidate: str  # the address; "" if there is nothing to find out
     offers: bool | None = None  # whether it published an address when it was last due
     # Between probes while it publishes none.
-    backoff: Backoff = field(default_factory=lambda: Backoff(IN_VAIN_S, PROBE_S))
+    backoff: Backoff = field(default_factory=lambda: Backoff(UNREACHABLE_RETRY_S, PROBE_S))
 
 
 class Prober:
@@ -74,7 +75,7 @@ class Prober:
                 self.confirm_addresses(self._environment.now())
                 for link in self.next_due(trio.current_time()):
                     nursery.start_soon(self._probe, link)
-                await sleep_to_beat()
+                await sleep_to_next_period()
 
     def confirm_addresses(self, now: Instant) -> None:
         """Confirm the addresses of peers' links again, and remove those that are no longer valid.
@@ -82,7 +83,7 @@ class Prober:
         A link that a peer has opened shows that its address works for as long as the link lives.
         """
         for link in self._node.links.values():
-            self._node.met(link, now)
+            self._node.on_connected(link, now)
         self._node.addresses.expire(now.mono_s, self._environment.has_address)
 
     # --- peers that are due ---
@@ -110,7 +111,7 @@ class Prober:
             if offered:
                 schedule.backoff.reset()
             # A peer without an address is probed sooner, because it may have one by now.
-            pause_s = rng.uniform(*AGAIN_S) if offered else schedule.backoff.next_s()
+            pause_s = rng.uniform(*INTERVAL_S) if offered else schedule.backoff.next_s()
             schedule.at_s = now_s + pause_s
         return found
 
@@ -162,7 +163,7 @@ class Prober:
                 logger.debug("%s can be dialled at %s", peer.name, address)
             except DIAL_ERRORS as error:
                 slow = isinstance(error, trio.TooSlowError)
-                words = f"no answer within {DIAL_S:.0f} s" if slow else describe(error)
-                logger.debug("%s can't be dialled at %s: %s", peer.name, address, words)
+                message = f"no answer within {DIAL_S:.0f} s" if slow else describe(error)
+                logger.debug("%s can't be dialled at %s: %s", peer.name, address, message)
             except Exception:  # it must not end the daemon or other links (I8)
                 logger.exception("a bug while dialling %s", address)

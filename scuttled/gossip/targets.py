@@ -40,7 +40,7 @@ class Way(Enum):
     TLS_BY_KEY = auto()  # it has refused the certificate of this node, but knows its key
     # It has refused the key of this node. With `--insecure` it may learn that key on a link that is
     # not encrypted.
-    IN_THE_CLEAR = auto()
+    PLAINTEXT = auto()
 
 
 @dataclass(slots=True, eq=False)
@@ -82,7 +82,7 @@ class Peer:
         """Whether the peer is being dialled, or linked by that dial."""
         return self.connecting is not None or self.link is not None
 
-    def met(self, who: Hello) -> None:
+    def on_connected(self, who: Hello) -> None:
         """Record which daemon has answered."""
         self.node_id = who.node_id
         self.incarnation = who.incarnation
@@ -107,20 +107,20 @@ class Peer:
         if self.state == "never":
             self.state = "down"
 
-    def retry(self, words: str) -> None:
+    def retry(self, message: str) -> None:
         """Discard the results so far, and end an attempt that is under way."""
         if self.state != "up":
             self.state = "connecting"
             self.reason = self.hint = ""
             if self.link is None or not self.link.up:
-                self.end(Code.AFRESH, words)
+                self.end(Code.AFRESH, message)
 
-    def end(self, code: Code, words: str) -> None:
+    def end(self, code: Code, message: str) -> None:
         """End what is left of the last dial: the attempt to connect, or the link."""
         if self.connecting is not None:
             self.connecting.cancel()
         if self.link is not None:
-            self.link.close(code, words)
+            self.link.close(code, message)
 
 
 @dataclass(slots=True, eq=False)
@@ -135,7 +135,7 @@ class Target:
     peers: dict[str, Peer] = field(default_factory=dict)
     left_out: int = 0  # number of addresses beyond PEERS_MAX
     # Displayed while there are no peers. Its reason is that of the last look-up that failed.
-    nowhere: Peer = field(init=False)
+    unresolved: Peer = field(init=False)
     # The invitation by which to join the target; None after that.
     invitation: Invitation | None = None
     # Whether it was joined by an invitation, and is dialled by TLS only.
@@ -146,7 +146,7 @@ class Target:
     stale: Wakeup = field(default_factory=Wakeup)
 
     def __post_init__(self) -> None:
-        self.nowhere = Peer(self.text, self.text)
+        self.unresolved = Peer(self.text, self.text)
 
     @property
     def texts(self) -> tuple[str, ...]:
@@ -169,11 +169,11 @@ class Target:
             peer.hurry.ring()
         self.stale.ring()
 
-    def part(self, words: str) -> None:
+    def part(self, message: str) -> None:
         """Stop dialling the target, and close the links that came of it."""
         self.dialling.cancel()
         for peer in self.peers.values():
-            peer.end(Code.LEAVING, words)
+            peer.end(Code.LEAVING, message)
 
     def label_peers(self) -> None:
         """Set the displayed names. A target's only peer has the name that was configured."""
@@ -211,7 +211,7 @@ class Targets:
         target.invitation = None
         if target.origin == INVITED and self.find(peer.address) in (None, target):
             self.remove(target.text)
-            target.text = target.nowhere.address = target.nowhere.label = peer.address
+            target.text = target.unresolved.address = target.unresolved.label = peer.address
             self._targets[normal(peer.address)] = target
             target.label_peers()
 
@@ -258,12 +258,12 @@ class Targets:
         target.peers.update(new)
         target.label_peers()
         if found:
-            target.nowhere.reason = target.nowhere.hint = ""
+            target.unresolved.reason = target.unresolved.hint = ""
         return list(new.values())
 
     def drop(self, target: Target, peer: Peer) -> None:
         """Remove a peer at an address to which the target no longer leads."""
-        target.nowhere.seen_ms = peer.seen_ms or target.nowhere.seen_ms
+        target.unresolved.seen_ms = peer.seen_ms or target.unresolved.seen_ms
         del target.peers[peer.address]
         target.label_peers()
 
@@ -288,7 +288,7 @@ class Targets:
             yield from self.shown(target)
 
     def shown(self, target: Target) -> list[Peer]:
-        """Return the peers of a target as they are displayed, or `nowhere` if it has none.
+        """Return the peers of a target as they are displayed, or `unresolved` if it has none.
 
         A machine often has an address of a family by which no other machine can reach it. If all
         peers of the other family are linked, such an address is not displayed, unless it was
@@ -296,7 +296,7 @@ class Targets:
         """
         peers = list(target.peers.values())
         if not peers:
-            return [target.nowhere]
+            return [target.unresolved]
         spare = set()  # families of addresses that are not needed
         for family in {_family(peer) for peer in peers}:
             of_others = [peer for peer in peers if _family(peer) != family]

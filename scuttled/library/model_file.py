@@ -126,8 +126,8 @@ def load(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> int:
         try:
             check_together(model.clock, gathered.clock.copy_times(), model.name)
         except TooManySources as error:
-            words = f"can't merge the saved model: {error.message}: load it into an empty one"
-            raise DataError(words) from None
+            message = f"can't merge the saved model: {error.message}: load it into an empty one"
+            raise DataError(message) from None
     model.floor.merge(gathered.floor.items())
     before = model.log.end
     held = [(update.source, [update.record]) for update in gathered.history(Clock())]

@@ -100,7 +100,7 @@ class StateDirectory:
         if author is None:
             author = same_author(known.node_id, life)
         elif author.node_id == known.node_id:
-            author.live_as(life)
+            author.begin_life(life)
         else:
             raise UsageError(
                 f"{self.path} belongs to author {known.node_id.hex()}, not to "
@@ -132,7 +132,7 @@ class StateDirectory:
         Raises DataError if the name is not valid, or if its file is damaged or of another type.
         Raises UsageError if it is already open as another type.
         """
-        self._demand_open()
+        self._check_open()
         check_name(name)
         known = self._models.get(name)
         if known is None:
@@ -148,7 +148,7 @@ class StateDirectory:
 
     def save(self) -> None:
         """Write all open models to disk. Each file is replaced as a whole."""
-        self._demand_open()
+        self._check_open()
         known = self._directory.read_identity()
         if known is None or known.life != self.author.life:
             self._write_identity()  # a peer knew later updates of this author, so its life changed
@@ -157,7 +157,7 @@ class StateDirectory:
             write_whole(self.path / f"{name}{SUFFIX}", data)
             self._digests[name] = sha256(data).hexdigest()
 
-    def _demand_open(self) -> None:
+    def _check_open(self) -> None:
         """Raise UsageError if the directory was closed, or belongs to the parent process."""
         if self._closed:
             raise UsageError(f"the state directory {self.path} is closed")
@@ -177,7 +177,7 @@ class StateDirectory:
         try:
             self.save()
             last = self.author.hlc.last
-            self.author.live_as(another_life(self.author.life, secrets.randbits))
+            self.author.begin_life(another_life(self.author.life, secrets.randbits))
             self._directory.unmark()
             ended = _LastRun(self._directory.places(), last, self._digests)
             text = json.dumps({"v": 1, **ended._asdict()}, sort_keys=True)

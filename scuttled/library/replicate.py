@@ -1,7 +1,7 @@
 """Replicates a program's models over a stream: `await replicate(model, stream)`.
 
 Both ends are equal, and each can be a program or a daemon. The protocol is the same as between
-daemons (docs/protocol.md). `_Bearer` is the host that a link needs, for models without storage,
+daemons (docs/protocol.md). `_ModelHost` is the host that a link needs, for models without storage,
 members or other links. `_StreamLink` moves the data of the link until it or the stream ends.
 """
 
@@ -37,7 +37,7 @@ from scuttled.version import __version__
 
 CLUSTER = "default"
 RECEIVE_BYTES = 64 << 10
-DONE_WORDS = "both ends have all there is"
+DONE_MESSAGE = "both ends have all there is"
 LEAVING_S = 2.0  # after `dispose`: how long to wait for the next acknowledgement of earlier updates
 
 Framing = Callable[[trio.abc.Stream], trio.abc.Stream]
@@ -116,9 +116,9 @@ async def replicate(
     end = link.ended
     assert end is not None
     if end.code not in (Code.LEAVING, Code.AFRESH, Code.DONE) and not call.closed:
-        raise (Refused if end.by_peer or link.exchange.stopped else RemoteProtocolError)(end.words)
+        raise (Refused if end.by_peer or link.exchange.stopped else RemoteProtocolError)(end.text)
     synced = call.synced and (call.done or call.has_all())
-    return Replicated(synced, link.updates_in, link.updates_out, end.words, call.left_out)
+    return Replicated(synced, link.updates_in, link.updates_out, end.text, call.left_out)
 
 
 def _by_name(models: list[Scuttlebutt]) -> dict[str, Scuttlebutt]:
@@ -188,7 +188,7 @@ class _StreamLink:
     def __init__(
         self, models: dict[str, Scuttlebutt], hello: Hello, stream: trio.abc.Stream, *, tail: bool
     ) -> None:
-        self.link = Link(_Bearer(models, hello), dialled="stream", now=read_clocks())
+        self.link = Link(_ModelHost(models, hello), dialled="stream", now=read_clocks())
         self.stream = stream
         self.tail = tail
         self.synced = False  # both ends have had all updates at some moment
@@ -254,11 +254,11 @@ class _StreamLink:
                 "trio.from_thread.run_sync(model.set, key, value, trio_token=token)"
             )
 
-    def _close(self, words: str) -> None:
+    def _close(self, message: str) -> None:
         """Record that the stream ended without a closing message."""
         if self.link.ended is None:
             self.closed = True
-            self.link.ended = End(Code.PROTOCOL, words, by_peer=True)
+            self.link.ended = End(Code.PROTOCOL, message, by_peer=True)
 
     # --- `dispose`: updates written before it are sent first ---
 
@@ -327,25 +327,25 @@ class _StreamLink:
     def _look(self) -> None:
         """Update the state of the link after data was received, and call the callbacks."""
         link = self.link
-        for name, words in link.exchange.stopped.items():
+        for name, message in link.exchange.stopped.items():
             if name in self._models and name not in self.left_out:
-                self.left_out[name] = words
+                self.left_out[name] = message
                 if self.on_left_out:
-                    self.on_left_out(name, words)
+                    self.on_left_out(name, message)
         if len(self.left_out) == len(self._models):
             link.close(Code.TYPE, "; ".join(self.left_out.values()))
         knows_done = link.peer is not None and DONE in link.peer.features
         if link.ended is not None:  # because both ends have all updates?
             # Older versions have no code for that, and only send this text.
             end = link.ended
-            self.done = end.code == Code.DONE if knows_done else end.words == DONE_WORDS
+            self.done = end.code == Code.DONE if knows_done else end.text == DONE_MESSAGE
         if not self.synced and link.up and (self.done or self.has_all()):
             self.synced = True
             if self.on_synced:
                 self.on_synced()
             if not (self.tail or self.done):
                 self.done = True
-                link.close(Code.DONE if knows_done else Code.LEAVING, DONE_WORDS)
+                link.close(Code.DONE if knows_done else Code.LEAVING, DONE_MESSAGE)
 
     def has_all(self) -> bool:
         """Return True if both ends have all updates.
@@ -383,7 +383,7 @@ class _StreamLink:
         self._part(now.mono_s)
 
 
-class _Bearer(Host[Link]):
+class _ModelHost(Host[Link]):
     """The host of the link: the models of one call of `replicate`."""
 
     max_skew_ms = MAX_SKEW_MS
@@ -414,7 +414,9 @@ class _Bearer(Host[Link]):
     def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
         author = model.author
         if times.get(author.source, 0) > model.clock[author.source]:
-            author.live_as(author.life + 1)  # the peer knows updates that this author has lost (I5)
+            author.begin_life(
+                author.life + 1
+            )  # the peer knows updates that this author has lost (I5)
 
     def delta_merged(
         self, link: Link, model: Scuttlebutt, delta: Delta, received: Received
@@ -422,7 +424,7 @@ class _Bearer(Host[Link]):
         # The model's observers have informed all other links. This one has updates to acknowledge.
         link.exchange.model_changed(model)
 
-    def note_duplicate_id(self, node_id: NodeId, words: str) -> None:
+    def note_duplicate_id(self, node_id: NodeId, message: str) -> None:
         pass  # the link is closed, with the reason
 
     def cluster_size(self, model: Scuttlebutt) -> int:

@@ -122,7 +122,7 @@ class Addresses:
                 del self._confirmed[address]
 
 
-def is_somewhere(text: str) -> bool:
+def is_dialable(text: str) -> bool:
     """Return whether `text` is a real address.
 
     Older versions that listen everywhere publish 0.0.0.0 or [::], and nodes without an address "".

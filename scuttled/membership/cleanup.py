@@ -19,9 +19,8 @@ members and their lives, by a hash. A node that counts others, or other lives, i
 asks itself. (Otherwise a member that the asker did not know could bring back what was deleted.)
 
 *Folds.* Each life of a node, and each node that ever wrote, is a source in the clock. Most of them
-write no more, and one day nothing they wrote is left. Such an entry only says that nobody lacks
-anything of that source, which is true of all members at once. So clocks need not grow with
-restarts:
+write no more, and one day nothing they wrote is left. Such an entry only says that no update of
+that source is missing, which is true of all members at once. So clocks need not grow with restarts:
 
 1. A node that finds many such sources includes their times in the query for a cut. Once all members
    have them on disk, it writes a *fold* to `_members`: the sources and their times. And it gives
@@ -56,7 +55,7 @@ CUT_TIMES_MAX = 1000  # sources of tombstones in one cut; the others follow in t
 PARTS_OF_AGE = 10
 # Pause after an examination that found nothing to do: of tombstones, unless there is a new cut, and
 # of a long clock.
-LOOK_AGAIN_S = 60.0
+RECHECK_S = 60.0
 FOLDS = Source(bytes(12))  # no node has this id
 FOLD_MAX = 1000  # sources in one fold; the others follow in the next
 
@@ -97,29 +96,29 @@ class Cleanup:
         part = int.from_bytes(members.settings.incarnation[2:4], "big") / 2**16
         self._delay_s = part * SPREAD_S
         self._progress: defaultdict[str, Progress] = defaultdict(Progress)
-        self._room = 0  # how many more tombstones may be examined in this turn of the event loop
+        self._budget = 0  # how many more tombstones may be examined in this turn of the event loop
         self._has_more = False  # some were collected in this turn, so more may follow
 
     @property
-    def is_under_way(self) -> bool:
-        """Whether to call `tend` again soon."""
+    def is_in_progress(self) -> bool:
+        """Whether to call `maintain` again soon."""
         return self._has_more or any(progress.asked for progress in self._progress.values())
 
-    def tend(
+    def maintain(
         self, models: Iterable[Slots], links: Iterable[Link], now: Instant, *, alone: bool
     ) -> Iterator[Slots]:
         """Remove what all members know from the models, and query members about the rest.
 
         Yields each model that has changed. A node that was always `alone` does not raise the floor.
         """
-        self._room = TOMBSTONES_PER_CALL_MAX
+        self._budget = TOMBSTONES_PER_CALL_MAX
         self._has_more = False
-        # Those that had their turn come last, since others may not have had any.
+        # The models that were examined last come last, since the budget may not reach all.
         for model in sorted(models, key=lambda model: self._progress[model.name].examine_s):
-            if self._tend(model, self._progress[model.name], links, now, alone=alone):
+            if self._maintain(model, self._progress[model.name], links, now, alone=alone):
                 yield model
 
-    def _tend(
+    def _maintain(
         self, model: Slots, progress: Progress, links: Iterable[Link], now: Instant, *, alone: bool
     ) -> bool:
         members = self._members
@@ -137,7 +136,7 @@ class Cleanup:
         roster = members.roster(now.wall_ms)
         count = members.count(now.wall_ms)
         cut = members.cuts.get(name)
-        # What all other members have on disk, as far as is known. None if there are no others.
+        # The times that all other members are known to have on disk. None if there are no others.
         agreed = cut.times if cut is not None and cut.roster == roster else {}
         others_have = agreed if count > 1 else None
         # A RESET may have lowered our clock, so that the last result no longer holds.
@@ -152,8 +151,8 @@ class Cleanup:
         is_stable = self.stability(model, links, others_have)
         if is_stable is not None:
             floor = model.floor.revision
-            if has_old and now.mono_s >= progress.examine_s and self._room > 0:
-                self._room -= model.tombstones
+            if has_old and now.mono_s >= progress.examine_s and self._budget > 0:
+                self._budget -= model.tombstones
                 changed = model.collect(is_stable, self._before_ms(now), alone=alone) > 0
                 self._has_more |= changed
                 self._examine_rest(model, progress, others_have, now, again=changed)
@@ -237,7 +236,7 @@ class Cleanup:
         for node_id in answers.keys() & others.keys():
             if answers[node_id].life != others[node_id]:
                 del answers[node_id]
-        progress.missing = progress.inquiry.pursue(now, others)
+        progress.missing = progress.inquiry.advance(now, others)
         if progress.missing:
             return None
         found = progress.asked
@@ -280,10 +279,10 @@ class Cleanup:
             elif source in wanted or len(wanted) < CUT_TIMES_MAX:
                 wanted[source] = max(time, wanted.get(source, 0))
         progress.wanted = wanted
-        pause_s = min(LOOK_AGAIN_S, self._members.settings.collect_age_ms / 1000)
+        pause_s = min(RECHECK_S, self._members.settings.collect_age_ms / 1000)
         progress.examine_s = now.mono_s + (0 if again else pause_s)
 
-    def holding_up(self, models: Iterable[str], wall_ms: int) -> list[Member]:
+    def blocking_members(self, models: Iterable[str], wall_ms: int) -> list[Member]:
         """Return the members for which deletions in these models wait, if this node knows."""
         progress = [self._progress[name] for name in models]
         missing = {node_id for each in progress if each.asked for node_id in each.missing}
@@ -313,7 +312,7 @@ class Cleanup:
             held = model.log.sources() if dead else set()
             found = [(source, time) for source, time in dead.items() if source not in held]
             progress.dead = dict(found[:FOLD_MAX]) if len(found) >= max(1, fold_at // 2) else {}
-            progress.search_s = now.mono_s + LOOK_AGAIN_S
+            progress.search_s = now.mono_s + RECHECK_S
         return progress.dead
 
 

@@ -30,9 +30,9 @@ BEGIN_S = 5.0  # after the start of a node, for links to come up
 WAIT_S = 0.5
 # Each node adds a different part of this time, so that not all start a round at once.
 SPREAD_S = 1.0
-HEARD_S = 4.0  # how long to wait for the result of another node's round
+OTHER_ROUND_S = 4.0  # how long to wait for the result of another node's round
 SILENT_S = 3.0  # a member that does not answer for this long is down
-# After a longer pause between two calls of `tend`, this node was stopped, or is overloaded.
+# After a longer pause between two calls of `maintain`, this node was stopped, or is overloaded.
 STALLED_S = 1.5
 REST_MS = 60_000  # a node that came back is not marked as down again for this long
 # The peer has closed the link on purpose with one of these codes, so it is alive.
@@ -55,8 +55,8 @@ class FailureDetector:
         # The query of the current round, or None between two rounds.
         self._round: Inquiry | None = None
         self._began_s = 0.0
-        # When `tend` was last called, and when the next round is due.
-        self._looked_s = -inf
+        # When `maintain` was last called, and when the next round is due.
+        self._checked_s = -inf
         self._due_s = inf
         # Nodes whose links ended, with the time in ms at which they last sent something.
         self._lost: dict[NodeId, int] = {}
@@ -65,16 +65,16 @@ class FailureDetector:
 
     # --- reasons for a round ---
 
-    def lost(self, node_id: NodeId, end: End | None, heard_ms: int) -> None:
+    def lost(self, node_id: NodeId, end: End | None, last_contact_ms: int) -> None:
         """Record that the link to a node has ended.
 
         If it is a member, check soon, unless the link was closed on purpose.
         """
         if node_id in self._members.known and (end is None or end.code not in ALIVE_CODES):
-            self._lost[node_id] = heard_ms
+            self._lost[node_id] = last_contact_ms
             self._schedule_round()
 
-    def met(self, node_id: NodeId, wall_ms: int) -> None:
+    def on_connected(self, node_id: NodeId, wall_ms: int) -> None:
         """Record a new link to a node, which may have been marked as down."""
         self._lost.pop(node_id, None)
         if node_id not in self._members.known:
@@ -91,7 +91,7 @@ class FailureDetector:
 
     def _schedule_round(self) -> None:
         if self._round is None:
-            self._due_s = min(self._due_s, self._looked_s + WAIT_S + self._part * SPREAD_S)
+            self._due_s = min(self._due_s, self._checked_s + WAIT_S + self._part * SPREAD_S)
 
     # --- what is known of a node ---
 
@@ -100,7 +100,7 @@ class FailureDetector:
         is_lost = node_id in self._lost and self._rests(node_id, wall_ms)
         return self._members.is_down(node_id) or is_lost
 
-    def heard_ms(self, node_id: NodeId) -> int | None:
+    def last_contact_ms(self, node_id: NodeId) -> int | None:
         """Return when a node last sent something, in ms.
 
         Returns None unless its link has ended and no round has judged it since.
@@ -120,16 +120,16 @@ class FailureDetector:
     # --- rounds ---
 
     @property
-    def is_under_way(self) -> bool:
-        """Whether to call `tend` again soon."""
-        return self._round is not None or self._due_s < self._looked_s + STALLED_S
+    def is_in_progress(self) -> bool:
+        """Whether to call `maintain` again soon."""
+        return self._round is not None or self._due_s < self._checked_s + STALLED_S
 
-    def tend(self, now: Instant) -> None:
+    def maintain(self, now: Instant) -> None:
         """Run a round if one is due, and publish the result."""
-        if self._looked_s == -inf:
+        if self._checked_s == -inf:
             self._due_s = now.mono_s + BEGIN_S + self._part * SPREAD_S
-        stalled = now.mono_s - self._looked_s > STALLED_S
-        self._looked_s = now.mono_s
+        stalled = now.mono_s - self._checked_s > STALLED_S
+        self._checked_s = now.mono_s
         members = self._members
         mine = members.author.node_id
         if members.is_down(mine):
@@ -147,7 +147,7 @@ class FailureDetector:
             if node_id != mine and node_id not in self._links
             if not self._rests(node_id, now.wall_ms)
         ]
-        missing = self._round.pursue(now, wanted)
+        missing = self._round.advance(now, wanted)
         if not missing or now.mono_s - self._began_s >= SILENT_S:
             self._round = None
             self._due_s = now.mono_s + ROUND_EVERY_S * (1 + self._part)
@@ -157,15 +157,17 @@ class FailureDetector:
         """Return whether to begin a round. If not, determine when to look again."""
         if now.mono_s < self._due_s:
             return False
-        heard_s = self._queries.heard_round_s
-        if now.mono_s - heard_s < HEARD_S:  # the result of another node's round will be here soon
-            self._due_s = heard_s + HEARD_S + self._part * SPREAD_S
+        heard_s = self._queries.other_round_s
+        if (
+            now.mono_s - heard_s < OTHER_ROUND_S
+        ):  # the result of another node's round will be here soon
+            self._due_s = heard_s + OTHER_ROUND_S + self._part * SPREAD_S
             return False
         # Another node may have run a round meanwhile, and found everything that there was to find.
         members = self._members
         self._lost = {
-            node_id: heard_ms
-            for node_id, heard_ms in self._lost.items()
+            node_id: last_contact_ms
+            for node_id, last_contact_ms in self._lost.items()
             if node_id in members.known and node_id not in self._links
             if not members.is_down(node_id)
         }
@@ -192,8 +194,8 @@ class FailureDetector:
                 elif self._rests(node_id, now.wall_ms):
                     verdicts[node_id] = verdict
         self._lost = {
-            node_id: heard_ms
-            for node_id, heard_ms in self._lost.items()
+            node_id: last_contact_ms
+            for node_id, last_contact_ms in self._lost.items()
             if node_id in verdicts and not verdicts[node_id].since_ms
         }
         if self._lost:  # they were exempt from queries: check them when that time is over

@@ -130,7 +130,7 @@ COLLECT_AGE_MS = 60_000
 LONG_AGO_MS = 3_600_000
 LIFE_MAX = 2**32 - 1
 # A machine that has not slept for this long no longer counts as one that sleeps.
-SLEEPER_MS = 30 * 86_400_000
+SLEEP_MEMORY_MS = 30 * 86_400_000
 NAMES_MAX = 10_000  # of nodes, most of which are no longer members
 NAME_CHARS_MAX = 255  # of a name, an address or a version
 
@@ -220,7 +220,7 @@ class Membership:
         self._roster: tuple[tuple[NodeId, int, frozenset[NodeId]], bytes] | None = None
         self._namesakes: frozenset[str] | None = None
         # The shared names that `new_namesakes` has returned.
-        self._namesakes_told: frozenset[str] = frozenset()
+        self._namesakes_reported: frozenset[str] = frozenset()
 
     # --- reading ---
 
@@ -310,7 +310,7 @@ class Membership:
 
         Its silence means little.
         """
-        return wall_ms - member.slept_ms < SLEEPER_MS
+        return wall_ms - member.slept_ms < SLEEP_MEMORY_MS
 
     def counts(self, member: Member, wall_ms: int) -> bool:
         """Return whether deletions wait for a member.
@@ -406,8 +406,8 @@ class Membership:
     def new_namesakes(self) -> list[str]:
         """Return the shared names that this method has not returned since they became shared."""
         shared = self.namesakes()
-        new = sorted(shared - self._namesakes_told)
-        self._namesakes_told = shared
+        new = sorted(shared - self._namesakes_reported)
+        self._namesakes_reported = shared
         return new
 
     # --- writing ---

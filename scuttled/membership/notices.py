@@ -27,13 +27,13 @@ class Notices:
     def __bool__(self) -> bool:
         return bool(self.warnings or self.news)
 
-    def warn(self, words: str) -> None:
+    def warn(self, message: str) -> None:
         if len(self.warnings) < NOTICES_MAX:
-            self.warnings.append(words)
+            self.warnings.append(message)
 
-    def info(self, words: str) -> None:
+    def info(self, message: str) -> None:
         if len(self.news) < NOTICES_MAX:
-            self.news.append(words)
+            self.news.append(message)
 
     def clear(self) -> None:
         """Remove all messages, because they were logged."""
@@ -65,8 +65,8 @@ class Notices:
         """Warn about updates that could not be verified, or are stamped too far ahead (I9)."""
         if received.doubted and self._is_due((peer, model.name), now):
             causes = sorted(received.doubted.items())
-            words = ", ".join(f"{count} {cause}" for cause, count in causes)
-            self.warn(f"rejected updates in {model.name} from {peer}: {words}")
+            message = ", ".join(f"{count} {cause}" for cause, count in causes)
+            self.warn(f"rejected updates in {model.name} from {peer}: {message}")
         if received.refused and not model.is_system and self._is_due(("", model.name), now):
             source, stamp = min(received.future.items(), key=lambda item: item[1])
             ahead = timestamp_of(stamp) // TICKS_PER_MS - now.wall_ms

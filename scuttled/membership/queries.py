@@ -36,9 +36,9 @@ ROUTES_MAX = 1024
 DEFERRED_MAX = 256  # queries that this node can't answer yet
 WAIT_MS_MAX = 60_000  # the longest time for which a query may wait for an answer
 CLOCK_TIMES_MAX = 2000  # entries of clocks in one answer
-# Time until a node that has not answered is asked again. It doubles, up to AGAIN_MAX_S.
-AGAIN_FIRST_S = 1.0
-AGAIN_MAX_S = 30.0
+# Time until a node that has not answered is asked again. It doubles, up to RETRY_MAX_S.
+RETRY_FIRST_S = 1.0
+RETRY_MAX_S = 30.0
 ROUND_S = 0.1  # between two queries for waiting writers, while answers to the last one are missing
 
 
@@ -63,7 +63,7 @@ class Queries:
         waiters: Subscribers,
     ) -> None:
         """`waiters` are woken when an answer arrives."""
-        self.heard_round_s = -inf  # when another node last asked who is there
+        self.other_round_s = -inf  # when another node last asked who is there
         self._author = author
         self._models = models
         self._links = links
@@ -125,7 +125,7 @@ class Queries:
         if number in self._routes or query.asker == self._incarnation:
             return
         if not (query.cut or query.digests):
-            self.heard_round_s = now.mono_s
+            self.other_round_s = now.mono_s
         until_s = now.mono_s + min(query.wait_ms, WAIT_MS_MAX) / 1000
         assert link.peer is not None
         route = self._routes[number] = Route(link.peer.node_id, query, until_s)
@@ -188,20 +188,20 @@ class Inquiry:
         self.digests = digests or {}
         self.answers: dict[NodeId, Reply] = {}
         self._queries = queries
-        self._backoff = Backoff(AGAIN_FIRST_S, AGAIN_MAX_S)
-        self._again_s = -inf
+        self._backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
+        self._retry_s = -inf
 
     def missing(self, wanted: Iterable[NodeId]) -> list[NodeId]:
         """Return the `wanted` nodes that have not answered."""
         return [node_id for node_id in wanted if node_id not in self.answers]
 
-    def pursue(self, now: Instant, wanted: Collection[NodeId]) -> list[NodeId]:
+    def advance(self, now: Instant, wanted: Collection[NodeId]) -> list[NodeId]:
         """Return the `wanted` nodes that have not answered. Ask them again if it is time."""
         missing = self.missing(wanted)
-        if missing and now.mono_s >= self._again_s:
+        if missing and now.mono_s >= self._retry_s:
             wait_s = self._backoff.next_s()
             self._queries.ask(self, round(wait_s * 1000))
-            self._again_s = now.mono_s + wait_s
+            self._retry_s = now.mono_s + wait_s
         return missing
 
 
@@ -232,7 +232,7 @@ class Acknowledgements:
         inquiry.cut = {model.name: {source: model.clock[source]}}
         return inquiry
 
-    def pursue(self, now: Instant) -> None:
+    def advance(self, now: Instant) -> None:
         """Query members that are neither linked nor down, for as long as writers wait."""
         if not self._inquiries:
             return
@@ -250,4 +250,4 @@ class Acknowledgements:
             self._round += 1
             self._sent_s = now.mono_s
         for inquiry in sent:
-            inquiry.pursue(now, others)
+            inquiry.advance(now, others)

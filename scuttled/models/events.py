@@ -6,7 +6,7 @@ A listener's cursor is a clock (replica/subscription), so it is valid on every n
 is imported into another cluster gets a new source there and keeps the name of its entry, which
 holds the first source and time. So a listener with a cursor of the old cluster skips the events
 that it has processed. One that starts with new events only has its start time in the clock, for
-ANYBODY.
+ANY_SOURCE.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -23,11 +23,11 @@ from scuttled.replica.update import SOURCE_BYTES, Source, parse_source, source_t
 
 # --- listeners ---
 
-LOOKED_AT_MAX = 1000  # events that are examined in one call
+SCAN_ENTRIES_MAX = 1000  # events that are examined in one call
 # The entry in a listener's clock for the time at which it started, which counts for all sources. A
 # model's clock may have the time of a fold here (see membership/cleanup). That is harmless, since
 # the fold is older than the start of the listener.
-ANYBODY = Source(bytes(SOURCE_BYTES))
+ANY_SOURCE = Source(bytes(SOURCE_BYTES))
 
 
 class Heard(NamedTuple):
@@ -71,17 +71,17 @@ class Listener:
         """The cursor as a clock: the time up to which each source was processed."""
         return self._follower.given
 
-    def has_something(self) -> bool:
+    def has_news(self) -> bool:
         """Return True if `events` may yield something. Cheap."""
-        return self._follower.has_something()
+        return self._follower.has_news()
 
     def events(self) -> Iterator[Heard]:
-        """Yield the next events, by rank. May yield none although `has_something`.
+        """Yield the next events, by rank. May yield none although `has_news`.
 
         An event counts as processed once it is yielded.
         """
         now_ms = self.model.now_ms()
-        for _ in range(LOOKED_AT_MAX):
+        for _ in range(SCAN_ENTRIES_MAX):
             slot = self._follower.next_slot()
             if slot is None:
                 return
@@ -95,7 +95,7 @@ class Listener:
         """Return True for an event that was written again, after a RESET or by an import, if this
         listener has processed the original, or started after it was emitted."""
         author = made_by(slot)
-        known = max(self.heard.get(author, 0), self.heard.get(ANYBODY, 0))
+        known = max(self.heard.get(author, 0), self.heard.get(ANY_SOURCE, 0))
         return slot.source != author and known >= made_at(slot)
 
     def cursor(self) -> str:
@@ -200,7 +200,7 @@ class Events(Entries):
             telling = True
             errors: list[Exception] = []
             try:
-                while listener.has_something():
+                while listener.has_news():
                     for event in listener.events():
                         told = self._plain(event.slot)
                         try:

@@ -82,12 +82,12 @@ def operations(data_type: type) -> dict[str, Operation]:
     for name, method in inspect.getmembers(data_type, is_operation):
         parameters = list(inspect.signature(method).parameters.values())[1:]
         least = sum(parameter.default is parameter.empty for parameter in parameters)
-        words = (inspect.getdoc(method) or "").partition("\n")[0]
+        message = (inspect.getdoc(method) or "").partition("\n")[0]
         writes = not getattr(method, "is_reading", False)
         called = name.rstrip("_")  # the underscore avoids a name of the base class
         args = tuple(parameter.name for parameter in parameters)
         frees = getattr(method, "is_freeing", False)
-        found[called] = Operation(called, args, least, words, writes, frees)
+        found[called] = Operation(called, args, least, message, writes, frees)
     return found
 
 

@@ -30,9 +30,9 @@ class Value(Entries):
             super()._accept(source, records)
         finally:
             if len(self._slots) > HISTORY_MAX:
-                self._let_go()
+                self._release()
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         """Drop the entries with the lowest rank, except for HISTORY_MAX."""
         entries = [(slot, at) for slot, at in self._slots.items() if slot not in (CLEAR, OPTIONS)]
         ranked = sorted((self.log.entry(at), slot, at) for slot, at in entries)

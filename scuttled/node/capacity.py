@@ -17,9 +17,9 @@ from scuttled.errors import StorageError
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.units import format_bytes
 
-ROOM_HINT = "delete unused data (scuttled model ls), or raise storage.max_size on all nodes"
+MEMORY_HINT = "delete unused data (scuttled model ls), or raise storage.max_size on all nodes"
 DISK_FULL = "the disk is full; reads, deletions and gossip continue"
-DISK_ROOM_HINT = "free disk space, or delete unused data: scuttled model ls"
+DISK_SPACE_HINT = "free disk space, or delete unused data: scuttled model ls"
 
 
 class Capacity:
@@ -33,7 +33,7 @@ class Capacity:
         self.is_old = True  # the next write has to measure all models again
         self._is_granted = False
         # Bytes for which the disk has room. Deletions are saved even if there is none.
-        self.disk_room: float = inf
+        self.disk_space: float = inf
 
     def used(self) -> int:
         """Measure all models, and return their size in bytes."""
@@ -47,14 +47,14 @@ class Capacity:
         """Whether nothing may be added, according to the last measurement."""
         if self.is_old:
             self.used()
-        return self._all >= self.most or not self.disk_room
+        return self._all >= self.most or not self.disk_space
 
-    def _no_room_on_disk(self, growth: int) -> StorageError:
-        if not self.disk_room:
-            return StorageError(f"can't write: {DISK_FULL}", hint=DISK_ROOM_HINT)
-        room = f"the disk has room for {format_bytes(int(self.disk_room))} at once"
-        words = f"write rejected: {format_bytes(growth)} is too large, {room}"
-        return StorageError(words, hint=DISK_ROOM_HINT)
+    def _disk_full_error(self, growth: int) -> StorageError:
+        if not self.disk_space:
+            return StorageError(f"can't write: {DISK_FULL}", hint=DISK_SPACE_HINT)
+        room = f"the disk has room for {format_bytes(int(self.disk_space))} at once"
+        message = f"write rejected: {format_bytes(growth)} is too large, {room}"
+        return StorageError(message, hint=DISK_SPACE_HINT)
 
     def check(self, name: str, size: int = 1) -> None:
         """Raise StorageError if nothing may be added to the model `name`.
@@ -63,30 +63,30 @@ class Capacity:
         """
         if self._is_granted:
             return
-        if max(size, 1) > self.disk_room:
-            raise self._no_room_on_disk(size)
+        if max(size, 1) > self.disk_space:
+            raise self._disk_full_error(size)
         model = self._models.get(name)
         grown = 0 if model is None else model.memory_bytes - self._counted.get(name, 0)
         if self.is_old or self._all + grown >= self.most:
             if (used := self.used()) >= self.most:
                 share = f"{format_bytes(used)} of {format_bytes(self.most)}"
-                words = f"write rejected: keys use {share} (storage.max_size)"
-                raise StorageError(words, hint=ROOM_HINT)
+                message = f"write rejected: keys use {share} (storage.max_size)"
+                raise StorageError(message, hint=MEMORY_HINT)
 
     def check_growth(self, growth: int) -> None:
         """Raise StorageError if there is no room for `growth` more bytes.
 
         Writes that do not grow the data are always allowed, even above the limit.
         """
-        if growth > self.disk_room:
-            raise self._no_room_on_disk(growth)
+        if growth > self.disk_space:
+            raise self._disk_full_error(growth)
         used = self.used()
         over = used + growth - self.most
         if growth > 0 and over > 0:
             size = f"{format_bytes(used + growth)} of {format_bytes(self.most)}"
-            words = f"write rejected: keys would use {size} (storage.max_size)"
-            words = f"{words}, {format_bytes(over)} too much"
-            raise StorageError(words, hint=ROOM_HINT)
+            message = f"write rejected: keys would use {size} (storage.max_size)"
+            message = f"{message}, {format_bytes(over)} too much"
+            raise StorageError(message, hint=MEMORY_HINT)
 
     @contextmanager
     def granted(self) -> Iterator[None]:

@@ -102,19 +102,19 @@ class TakenBack:
         names = ", ".join(self.issued[:NAMED_MAX])
         more = ", ..." if self.issued_count > NAMED_MAX else ""
         issued = f"{self.issued_count} own updates ({names}{more})" if names else "no own updates"
-        words = (
+        message = (
             f"the clock was ahead: updates from up to {format_duration(self.ahead_ms / 1000)} in "
             f"the future are restamped, and this node continues as life {self.life}; reissued "
             f"{issued}"
         )
         if self.kept_count or self.dropped_count:
-            words += (
+            message += (
                 f"; of other nodes, kept {self.kept_count} updates that nothing newer replaces, "
                 f"and discarded {self.dropped_count} deletions or drops"
             )
         if self.unclaimed:
-            words += f"; asking peers for all of {', '.join(self.unclaimed)}"
-        return words
+            message += f"; asking peers for all of {', '.join(self.unclaimed)}"
+        return message
 
 
 def take_back(
@@ -126,7 +126,7 @@ def take_back(
     piece by piece, and the clocks that may be true again later. Storage has to write these models
     in one transaction, with the life and the clock.
     """
-    author.live_as(author.life + 1)
+    author.begin_life(author.life + 1)
     report = TakenBack(now_ms, author.hlc.last // TICKS_PER_MS - now_ms, author.life)
     sane = 0  # the greatest time that is left: a capped clock claims nothing above it
     parts = []
@@ -156,7 +156,7 @@ def take_back(
     return report, [part.model for part in parts], discarded, given_up
 
 
-class _Again(NamedTuple):
+class _Rewrite(NamedTuple):
     """An update that is written again. They are ordered by their previous rank."""
 
     rank: tuple[bytes, bytes]
@@ -169,8 +169,8 @@ class _Part:
 
     def __init__(self, model: Scuttlebutt, author: Author, now_ms: int, limit: int) -> None:
         self.model = model
-        self.own: list[_Again] = []
-        self.others: list[_Again] = []
+        self.own: list[_Rewrite] = []
+        self.others: list[_Rewrite] = []
         self.dropped = 0
         # True if the new clock may claim nothing, so that peers send everything again.
         self.unclaimed = any(time > limit for _, time in model.floor.items())
@@ -208,7 +208,7 @@ class _Part:
             if is_clear or (is_over and not is_own):
                 self.dropped += 1
             else:
-                again = _Again((record[:STAMP_BYTES], source), change, label)
+                again = _Rewrite((record[:STAMP_BYTES], source), change, label)
                 (self.own if is_own else self.others).append(again)
         by_source = groupby(sane, key=attrgetter("source"))
         runs = [(source, [entry.record for entry in run]) for source, run in by_source]
@@ -240,7 +240,7 @@ class _Part:
         left.unclaimed = self.unclaimed
         return model.become(left)
 
-    def write(self, updates: list[_Again], wall_ms: int) -> list[_Again]:
+    def write(self, updates: list[_Rewrite], wall_ms: int) -> list[_Rewrite]:
         """Write updates again, and return them, except for those that are rejected.
 
         An older version may have accepted updates that are too large now.
@@ -310,7 +310,7 @@ class GivenUp:
 # --- states that were replaced ---
 
 REPORTS_MAX = 20  # that are kept of each kind
-SHED_PER_CALL = 4_000  # updates freed at a time: some 5 ms, since they were not used for long
+FREED_PER_CALL = 4_000  # updates freed at a time: some 5 ms, since they were not used for long
 
 
 class ReplacedStates:
@@ -328,7 +328,7 @@ class ReplacedStates:
 
     def free_some(self) -> bool:
         """Free a part of one state. Returns True if there is more."""
-        if self.discarded and not self.discarded[-1].free(SHED_PER_CALL):
+        if self.discarded and not self.discarded[-1].free(FREED_PER_CALL):
             del self.discarded[-1]
         return bool(self.discarded)
 

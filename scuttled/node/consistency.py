@@ -111,10 +111,10 @@ class ConsistencyCheck:
                     finding.why = why
                 else:  # the peer does not know the model yet
                     finding.state = "behind"
-        self.pursue(check)
+        self.advance(check)
         return check
 
-    def pursue(self, check: Check) -> bool:
+    def advance(self, check: Check) -> bool:
         """Ask for what is missing. Returns whether all answers are there.
 
         Call this whenever an answer may have come, or a link may have been replaced. Requests and
@@ -218,7 +218,7 @@ class ConsistencyCheck:
             finding.keys = names[: min(_fitting(map(len, names), KEYS_BYTES_MAX), KEYS_MAX)]
             finding.more = finding.more or len(names) > len(finding.keys)
         del check.pending[finding.node_id][finding.model]
-        self.pursue(check)
+        self.advance(check)
 
 
 class Repair:
@@ -230,7 +230,7 @@ class Repair:
         # And its round at that time.
         self._begun: dict[tuple[NodeId, str], tuple[Session, int]] = {}
 
-    def pursue(self) -> bool:
+    def advance(self) -> bool:
         """Return whether everything has arrived. Call this whenever something may have changed.
 
         What was lost with a link is sent on the next one.

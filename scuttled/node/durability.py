@@ -5,7 +5,7 @@ New updates wake storage. It writes what `for_journal` returns to its journal, a
 changed, `for_database`, to its database, and then calls `note_in_database`. Storage also reports
 what the disk does:
 
-             fails(words)                      relay_unsaved(True)
+             fails(message)                    relay_unsaved(True)
     works  ---------------->  failing  ---------------------->  failing, relaying
            <----------------           (a mark says so on disk)
              fails("")
@@ -61,8 +61,8 @@ class Durability:
         self.stored = stored
         # Why the disk accepts no writes, or "" while it does.
         self.failing = ""
-        # What helps against `failing`, or "" if that is not known.
-        self.way_out = ""
+        # The remedy for `failing`, or "" if none is known.
+        self.hint = ""
         # Why the database can't be written although the journal takes updates; "" if it can.
         self.delay = ""
         # True if the disk fails because it is full.
@@ -209,21 +209,21 @@ class Durability:
 
     # --- state of the disk ---
 
-    def fails(self, words: str, hint: str = "", *, is_full: bool = False) -> None:
+    def fails(self, message: str, hint: str = "", *, is_full: bool = False) -> None:
         """Record why the disk accepts no writes; "" if it does again. Wake waiting writers.
 
         `hint` says what helps.
         """
-        self.failing = words
-        self.way_out = hint
+        self.failing = message
+        self.hint = hint
         self.is_full = is_full
-        self.is_stuck = bool(words)
+        self.is_stuck = bool(message)
         self._waiters.wake()
 
-    def note_delay(self, words: str, hint: str = "") -> None:
+    def note_delay(self, message: str, hint: str = "") -> None:
         """Record why only the journal can be written; "" if the database can be written, too."""
-        self.delay = words
-        self.way_out = hint or self.way_out
+        self.delay = message
+        self.hint = hint or self.hint
 
     def relay_unsaved(self, on: bool) -> None:
         """Start to send updates that are not saved, or stop it.

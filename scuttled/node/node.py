@@ -64,11 +64,11 @@ from scuttled.version import __version__
 
 DEFAULT_MODEL = "default"
 MODELS_MAX = 1024
-LOOK_S = 1.0  # between checks of the members' rows, and of deletions to collect
-LOOK_MIN_S = 0.9  # the same, less the time by which one of them may be late
-SHED_MS = 60_000  # between removals of rows that were deleted long ago
+CHECK_S = 1.0  # between checks of the members' rows, and of deletions to collect
+CHECK_MIN_S = 0.9  # the same, less the time by which one of them may be late
+PRUNE_INTERVAL_MS = 60_000  # between removals of rows that were deleted long ago
 SLEPT_S = 60.0  # a machine that was suspended for this long is expected to sleep again
-LOOK_SOON_S = 0.25  # while answers of members are awaited
+CHECK_SOON_S = 0.25  # while answers of members are awaited
 
 Model = TypeVar("Model", bound=Scuttlebutt)
 
@@ -98,12 +98,12 @@ class Node(Host[Link]):
         # Writers and callers that wait, which are woken when they may be able to go on: something
         # was saved or acknowledged, the disk fails, a link came or went.
         self.waiters = Subscribers()
-        # Woken when `tend` is due at once, instead of at its normal time.
-        self.tending = Subscribers()
+        # Woken when `maintain` is due at once, instead of at its normal time.
+        self.maintenance = Subscribers()
         # Woken when the set of accepted keys has changed.
-        self.trusting = Subscribers()
+        self.trust_changed = Subscribers()
         self.durability = Durability(
-            self.models, author, self._tell_links, self.waiters, stored=stored
+            self.models, author, self._notify_links, self.waiters, stored=stored
         )
         self.capacity = Capacity(self.models, settings.max_bytes)
 
@@ -137,7 +137,7 @@ class Node(Host[Link]):
         # By model, the end of its log when it was loaded.
         self._begun_at: dict[str, int] = {}
         # Describes the older node that has our id, or "" if there is none. The owner of the node
-        # then takes another id and calls `live_elsewhere`.
+        # then takes another id and calls `change_id`.
         self.duplicate_id = ""
         # True until this state has met another node. From then on, deletions that are collected
         # have to raise the floor.
@@ -146,11 +146,11 @@ class Node(Host[Link]):
         self.future = 0
         # Number of updates refused so far because they could not be verified, by cause.
         self.doubted: Counter[str] = Counter()
-        # The wall clock at the last call of `tend`, in ms.
+        # The wall clock at the last call of `maintain`, in ms.
         self.wall_ms = 0
-        # When `tend` last looked at the members, and when it last removed old rows.
-        self._looked_s = -inf
-        self._shed_ms = 0
+        # When `maintain` last checked the members, and when it last removed old rows.
+        self._checked_s = -inf
+        self._pruned_ms = 0
         # Steady clock minus monotonic clock at the last check. It grows while the machine sleeps.
         self._asleep_s = inf
 
@@ -261,20 +261,19 @@ class Node(Host[Link]):
     def accepted(self, model: Scuttlebutt, *, urgent: bool = True) -> None:
         """Wake the readers of a model that has new updates.
 
-        `urgent` is True if a writer waits until they are saved. For updates of peers it is False,
-        so that watchers run first.
+        `urgent` is True if a writer waits until they are saved, and False for updates of peers.
         """
         self.watchers.wake()
         if model is self.members.model:
             self.members.read()
             if self.members.forgot_me:
-                self.tending.wake()
+                self.maintenance.wake()
         elif self.trust is not None and model is self.trust.model:
             if self.trust.read():
-                self.trusting.wake()
+                self.trust_changed.wake()
         self.durability.accepted(model, urgent=urgent)
 
-    def _tell_links(self, model: Scuttlebutt) -> None:
+    def _notify_links(self, model: Scuttlebutt) -> None:
         for link in self.links.values():
             link.exchange.model_changed(model)
         self.queries.clocks_rose()
@@ -283,7 +282,7 @@ class Node(Host[Link]):
     def hurry(self, model: Scuttlebutt) -> None:
         """Speed up the model's replication: a writer waits until other members have it on disk."""
         model.hurry()
-        self.tending.wake()
+        self.maintenance.wake()
 
     # --- as time passes ---
 
@@ -298,10 +297,10 @@ class Node(Host[Link]):
             (due for model in self._slots() if (due := model.next_expiry_ms())), default=None
         )
 
-    def tend(self, now: Instant) -> None:
+    def maintain(self, now: Instant) -> None:
         """Do the periodic work: our row in `_members`, clocks, deletions to collect, and queries.
 
-        `tend_in_s` returns when it is due next.
+        `maintain_in_s` returns when it is due next.
         """
         self.wall_ms = now.wall_ms
         links = self.links.values()
@@ -319,33 +318,37 @@ class Node(Host[Link]):
                     link.exchange.restart(model)
         self.notices.report_taken()
         self.queries.expire(now)
-        self.acknowledgements.pursue(now)
+        self.acknowledgements.advance(now)
         members = self.members
-        if now.mono_s - self._looked_s >= LOOK_MIN_S or members.forgot_me:
-            self._looked_s = now.mono_s
+        if now.mono_s - self._checked_s >= CHECK_MIN_S or members.forgot_me:
+            self._checked_s = now.mono_s
             if members.forgot_me:
                 self.notices.warn(FORGOTTEN)
             self._announce(now.wall_ms)
             members.forget_ghosts(now.wall_ms)
-            if abs(now.wall_ms - self._shed_ms) >= SHED_MS:  # the clock may have been ahead
-                self._shed_ms = now.wall_ms
+            if (
+                abs(now.wall_ms - self._pruned_ms) >= PRUNE_INTERVAL_MS
+            ):  # the clock may have been ahead
+                self._pruned_ms = now.wall_ms
                 members.remove_old(now.wall_ms)
             for name in members.new_namesakes():
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
             self.capacity.is_old = True
-        self.failure_detector.tend(now)
+        self.failure_detector.maintain(now)
         slots = [model for model in self._slots() if not model.is_system]
-        for model in self.cleanup.tend(slots, links, now, alone=self.alone):
+        for model in self.cleanup.maintain(slots, links, now, alone=self.alone):
             self.accepted(model, urgent=False)
         if self.queries.waits:
             self.waiters.wake()  # callers may have to repeat their queries
 
-    def tend_in_s(self) -> float:
-        """Return the seconds until `tend` is due, unless it is woken earlier."""
+    def maintain_in_s(self) -> float:
+        """Return the seconds until `maintain` is due, unless it is woken earlier."""
         is_soon = (
-            self.queries.waits or self.failure_detector.is_under_way or self.cleanup.is_under_way
+            self.queries.waits
+            or self.failure_detector.is_in_progress
+            or self.cleanup.is_in_progress
         )
-        return LOOK_SOON_S if is_soon else LOOK_S
+        return CHECK_SOON_S if is_soon else CHECK_S
 
     def reconfigure(self, settings: NodeSettings) -> None:
         """Apply new settings, also to existing links."""
@@ -362,7 +365,7 @@ class Node(Host[Link]):
     def holds_back(self) -> bool:
         return self.time.ahead_ms > 0
 
-    def look_at_clock(self, now: Instant, steady_s: float) -> None:
+    def check_clock(self, now: Instant, steady_s: float) -> None:
         """Check whether the wall clock was set, and adjust to it.
 
         Call this often, and before expired keys are removed.
@@ -418,27 +421,27 @@ class Node(Host[Link]):
     def note_lost_storage(self, life: int, wall_ms: int) -> None:
         """Continue as another life and save everything again, because storage has lost its data."""
         self.durability.forget_saved()
-        self.author.live_as(life)
+        self.author.begin_life(life)
         self._past.begin(wall_ms)
         self._announce(wall_ms)
 
-    def live_elsewhere(self, node_id: NodeId, wall_ms: int) -> None:
+    def change_id(self, node_id: NodeId, wall_ms: int) -> None:
         """Continue under another id, because a live node has this one. All links start again."""
         self.notices.warn(f"{self.duplicate_id}: continuing as {node_id.hex()}")
         self.duplicate_id = ""
         self.author.node_id = node_id
-        self.author.live_as(1)
+        self.author.begin_life(1)
         self._past.begin(wall_ms)
         if self.trust is not None:
             self.trust.change_key()
         self._announce(wall_ms)
         self._close_links(f"{self.settings.name} changed its id")
 
-    def note_duplicate_id(self, node_id: NodeId, words: str) -> None:
+    def note_duplicate_id(self, node_id: NodeId, message: str) -> None:
         if node_id == self.author.node_id:  # not an id that we have given up since
-            self.duplicate_id = words
+            self.duplicate_id = message
             self.durability.storage.wake()
-            self.tending.wake()
+            self.maintenance.wake()
 
     def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
         mine = self.author.source
@@ -487,7 +490,7 @@ class Node(Host[Link]):
             __version__, now.wall_ms, features, me.began_ms, port=self.addresses.port,
         )  # fmt: skip
 
-    def met(self, link: Link, now: Instant) -> None:
+    def on_connected(self, link: Link, now: Instant) -> None:
         assert link.peer is not None
         if not link.dialled and link.peer.dialled:
             self.addresses.confirm(link.peer.dialled, link.ends.here, now.mono_s)
@@ -510,7 +513,7 @@ class Node(Host[Link]):
         self.members.names.setdefault(peer.node_id, peer.name)
         # If it was shut down, its new row may never arrive.
         self.members.stopped.pop(peer.node_id, None)
-        self.failure_detector.met(peer.node_id, now.wall_ms)
+        self.failure_detector.on_connected(peer.node_id, now.wall_ms)
         self.waiters.wake()
 
     def other_links(self, link: Link) -> list[Link]:
@@ -524,19 +527,19 @@ class Node(Host[Link]):
                 # It may have been the only link that sent updates at once. Let all others do so
                 # until it is clear again which one is the fastest.
                 for other in self.links.values():
-                    other.exchange.quicken()
+                    other.exchange.make_eager()
             if member := self.members.known.get(link.peer.node_id):
                 member.acked = {name: s.acked for name, s in link.exchange.sessions.items()}
-            self.failure_detector.lost(link.peer.node_id, link.ended, link.heard_at.wall_ms)
+            self.failure_detector.lost(link.peer.node_id, link.ended, link.received_at.wall_ms)
         self.waiters.wake()
 
-    def _close_links(self, words: str) -> None:
+    def _close_links(self, message: str) -> None:
         """Close all links, because what was sent on them is no longer true.
 
         Peers are dialled again.
         """
         for link in tuple(self.links.values()):
-            link.close(Code.AFRESH, words)
+            link.close(Code.AFRESH, message)
 
     def peers_have_all_of(self, model: str) -> bool:
         """Return whether each peer that shares a model has all of it."""
@@ -586,7 +589,7 @@ class Node(Host[Link]):
             self.doubted.update(received.doubted)
             name_of = self.members.name_of
             self.notices.rejected(
-                link.peer.name, model, received, name_of, self.max_skew_ms, link.heard_at
+                link.peer.name, model, received, name_of, self.max_skew_ms, link.received_at
             )
         if not model.is_system:
             self.flow_control.count(model.data_type, received.end - received.start)

@@ -30,7 +30,7 @@ from scuttled.replica.signatures import change_of
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import STAMP_BYTES, TICKS_PER_MS, Source, life_of, node_of, stamp
 
-HEARD_MAX = LIFE_MAX - (1 << 28)  # limit for lives in a peer's clock, so that enough remain
+PEER_LIFE_MAX = LIFE_MAX - (1 << 28)  # limit for lives in a peer's clock, so that enough remain
 
 
 class RollbackDetection:
@@ -92,7 +92,7 @@ class RollbackDetection:
         # had more lives than it remembers.
         lives = [life_of(other) for other in times if node_of(other) == author.node_id]
         life = max([author.life, *lives]) + 1
-        author.live_as(life if life <= HEARD_MAX else author.life + 1)
+        author.begin_life(life if life <= PEER_LIFE_MAX else author.life + 1)
         author.hlc.observe(min(known, most))
         self.begin(wall_ms)
         for held, changes in zip(claim_less, written, strict=True):

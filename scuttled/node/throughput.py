@@ -9,9 +9,9 @@ because it is new does not slow writers by more than that.
 *Only progress counts.* A link is judged when an acknowledgement has come since the last time, and
 over exactly that time. A peer that is stopped, dead or unreachable sends none. So it is never
 judged, and no writer is held back because of it; its backlog is a cursor. A time that is longer
-than JUDGED_S, or much longer than the one before, is not judged, either: the peer was away, and not
-slow. (A slow link is slow all the time: at 20 kB/s, it takes three seconds for each large frame.)
-Rates follow the law of van Renesse et al. 2008, section 4: protocol/flow_control.py.
+than ACK_GAP_MAX_S, or much longer than the one before, is not judged, either: the peer was away,
+and not slow. (A slow link is slow all the time: at 20 kB/s, it takes three seconds for each large
+frame.) Rates follow the law of van Renesse et al. 2008, section 4: protocol/flow_control.py.
 
 *Delay.* Before a link is noticed to be slow, writers at ten times its rate get 15 to 25 seconds'
 worth of updates accepted. The limit ends half a minute after the link is free.
@@ -27,7 +27,7 @@ from scuttled.protocol.messages import Bottleneck
 from scuttled.protocol.session import Session
 from scuttled.replica.update import Instant
 
-JUDGED_S = 10.0  # between two acknowledgements; after a longer time, the peer was away
+ACK_GAP_MAX_S = 10.0  # between two acknowledgements; after a longer time, the peer was away
 DRAIN_S = 30.0  # time in which a backlog is to be worked off
 SPARE = 0.9  # part of the delivered rate at which all may write while there is a backlog
 RATE_ROUNDS = 3  # over which a rate is measured
@@ -133,10 +133,10 @@ class ThroughputMeter:
         left_s = min(flight.left_s for flight in flights)
         last = seen.get(name, Seen(now_s, arrived))
         since_s = now_s - last.at_s
-        if arrived <= last.arrived and left_s < inf and since_s <= JUDGED_S:
+        if arrived <= last.arrived and left_s < inf and since_s <= ACK_GAP_MAX_S:
             seen[name] = last  # there is nothing to judge it by
             return inf
-        was_away = since_s > min(JUDGED_S, 2 * (last.gap_s + ROUND_S))
+        was_away = since_s > min(ACK_GAP_MAX_S, 2 * (last.gap_s + ROUND_S))
         if left_s > last.at_s or arrived <= last.arrived or was_away:
             seen[name] = Seen(now_s, arrived, max(since_s, ROUND_S) if was_away else ROUND_S)
             return inf

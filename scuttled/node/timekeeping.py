@@ -36,15 +36,16 @@ JUMP_MS = FLOOR_MS
 CATCH_UP_MS = 2000
 PLAUSIBLE_MS = 1_577_836_800_000  # 2020-01-01: scuttled did not exist before
 ASK_S = 1.0  # between two measurements of a linked peer's clock, while they matter
-HEARD_S = 45.0  # how long a measured clock counts; a peer that refuses us is dialled every 30 s
-HEARD_MAX = 1024  # clocks; a stranger can send HELLO with any id
+# How long a measured clock counts; a peer that refuses us is dialled every 30 s.
+MEASUREMENT_S = 45.0
+CLOCKS_MAX = 1024  # clocks; a stranger can send HELLO with any id
 # How long clocks have to agree before the future is taken back, so that others can join in.
 SETTLE_S = 2.0
 DOUBT_S = 15.0  # the same, while no peer that agrees is known to be without a future
 CLOCK_HINT = "synchronize the clocks of all machines with NTP: timedatectl"
 
 
-class _Heard(NamedTuple):
+class _PeerClock(NamedTuple):
     """The clock of a peer."""
 
     name: str
@@ -69,8 +70,8 @@ class Timekeeping:
         self._known_ms = 0
         # Wall clock minus steady clock, at the last call of `look`.
         self._offset_ms: float | None = None
-        # The latest clock of each peer, at most HEARD_MAX. Each is dropped after HEARD_S.
-        self._heard: dict[NodeId | str, _Heard] = {}
+        # The latest clock of each peer, at most CLOCKS_MAX. Each is dropped after MEASUREMENT_S.
+        self._clocks: dict[NodeId | str, _PeerClock] = {}
         # Since when more clocks agree with ours than differ, or None if they do not.
         self._agreed_s: float | None = None
 
@@ -90,7 +91,7 @@ class Timekeeping:
         self.jumped_s = now.mono_s
         self.leapt = self._skipped
         self._skipped = range(now.wall_ms - jump_ms + 1, now.wall_ms + 1)
-        self._heard.clear()  # they were compared with the old time
+        self._clocks.clear()  # they were compared with the old time
         self._agreed_s = None
         return jump_ms
 
@@ -99,14 +100,16 @@ class Timekeeping:
 
         Request new ones while they matter. Call this often: it forgets old measurements.
         """
-        old_s = now.mono_s - HEARD_S
-        self._heard = {n: heard for n, heard in self._heard.items() if heard.at_s >= old_s}
+        old_s = now.mono_s - MEASUREMENT_S
+        self._clocks = {n: heard for n, heard in self._clocks.items() if heard.at_s >= old_s}
         for link in links:
             assert link.peer is not None
-            measured_s = link.pulse.measured_s or link.began.mono_s
+            measured_s = link.heartbeat.measured_s or link.began.mono_s
             is_old = measured_s < self.jumped_s
             if not is_old:
-                self.note_clock(link.peer.node_id, link.peer.name, link.pulse.skew_ms, now.mono_s)
+                self.note_clock(
+                    link.peer.node_id, link.peer.name, link.heartbeat.skew_ms, now.mono_s
+                )
             if (is_old or self.ahead_ms) and now.mono_s - measured_s >= ASK_S:
                 link.ask_time(now)
 
@@ -115,8 +118,8 @@ class Timekeeping:
 
         A measurement from before the last jump is ignored.
         """
-        if at_s >= self.jumped_s and (peer in self._heard or len(self._heard) < HEARD_MAX):
-            self._heard[peer] = _Heard(name, skew_ms, at_s)
+        if at_s >= self.jumped_s and (peer in self._clocks or len(self._clocks) < CLOCKS_MAX):
+            self._clocks[peer] = _PeerClock(name, skew_ms, at_s)
 
     def measure(self, hlc_ms: int, wall_ms: int) -> None:
         """Determine whether our timestamps are too far ahead."""
@@ -149,15 +152,15 @@ class Timekeeping:
         self._agreed_s = None
         return True
 
-    def _agree(self) -> list[_Heard]:
-        return [heard for heard in self._heard.values() if abs(heard.skew_ms) <= self.max_skew_ms]
+    def _agree(self) -> list[_PeerClock]:
+        return [heard for heard in self._clocks.values() if abs(heard.skew_ms) <= self.max_skew_ms]
 
-    def _differ(self) -> list[_Heard]:
+    def _differ(self) -> list[_PeerClock]:
         """Return the peers whose clocks differ: those known by id or by address, if these are more.
 
         One peer may be in both groups.
         """
-        differ = [heard for heard in self._heard.values() if abs(heard.skew_ms) > self.max_skew_ms]
+        differ = [heard for heard in self._clocks.values() if abs(heard.skew_ms) > self.max_skew_ms]
         known = [heard for heard in differ if heard.skew_ms < inf]
         return known if 2 * len(known) >= len(differ) else [h for h in differ if h not in known]
 
@@ -200,15 +203,15 @@ class Timekeeping:
 
         Their clocks are further ahead than its TTL. Returns "" if there are none.
         """
-        ahead = [h for h in self._heard.values() if ttl_ms <= h.skew_ms <= self.max_skew_ms]
+        ahead = [h for h in self._clocks.values() if ttl_ms <= h.skew_ms <= self.max_skew_ms]
         if not ahead:
             return ""
         skew = _span(max(heard.skew_ms for heard in ahead))
-        words = f"never visible on {_names(ahead)}: the clock there is {skew} ahead"
-        return f"{words}, and the TTL is {_span(ttl_ms)}"
+        message = f"never visible on {_names(ahead)}: the clock there is {skew} ahead"
+        return f"{message}, and the TTL is {_span(ttl_ms)}"
 
 
-def _names(heard: list[_Heard]) -> str:
+def _names(heard: list[_PeerClock]) -> str:
     return format_names(sorted(peer.name for peer in heard))
 
 

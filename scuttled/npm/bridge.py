@@ -141,7 +141,7 @@ class Bridge:
         """
         return ((part, model) for part, model in self._held() if self._is_used(part, model))
 
-    def untold(self) -> list[str]:
+    def withheld_parts(self) -> list[str]:
         """Return the parts that exist but are not sent, since no npm peer is known to have them."""
         return [part for part, model in self._held() if not self._is_used(part, model)]
 

@@ -39,7 +39,7 @@ RETRY_FIRST_S = 0.1
 RETRY_MAX_S = 30.0
 # Peers that are listed after they have left, and for how many seconds.
 GONE_MAX = 100
-GONE_TOLD_S = 3600.0
+GONE_REPORTED_S = 3600.0
 LEFT_HINT = "scuttled peers, for what was left out; scuttled help npm, for the reasons"
 
 
@@ -65,15 +65,15 @@ class NpmPeer:
     def problems(self) -> str:
         """What did not get through in either direction, and why."""
         talk = self.talk
-        words = [left_out_text(talk.left_out), left_out_text(talk.not_sent, "not sent")]
-        for part in talk.bridge.untold() if talk.peer else ():
-            words.append(f"part {part!r:.80} not sent: no npm peer uses it")
-        return "; ".join(filter(None, words))
+        parts = [left_out_text(talk.left_out), left_out_text(talk.not_sent, "not sent")]
+        for part in talk.bridge.withheld_parts() if talk.peer else ():
+            parts.append(f"part {part!r:.80} not sent: no npm peer uses it")
+        return "; ".join(filter(None, parts))
 
     def row(self) -> dict[str, Any]:
         """Return the row that `peers` and `status` show."""
         talk = self.talk
-        seen = self.left or talk.heard_at or self.came
+        seen = self.left or talk.received_at or self.came
         return {
             "node": "",
             "name": talk.peer,
@@ -146,19 +146,21 @@ class NpmPeers:
         found = []
         for peer in self.dialled:
             if not peer.is_up:
-                words = f"npm peer {peer.address} is not connected: {peer.why}"
-                found.append(Problem("npm", words, about=peer.address))
+                message = f"npm peer {peer.address} is not connected: {peer.why}"
+                found.append(Problem("npm", message, about=peer.address))
         for peer in (*self.here, *self._gone_lately(now)):
-            if words := left_out_text(peer.talk.left_out):
+            if message := left_out_text(peer.talk.left_out):
                 who = peer.talk.peer or peer.address
-                words = f"updates of npm peer {who}: {words}"
-                found.append(Problem("npm-left-out", words, LEFT_HINT, about=who))
+                message = f"updates of npm peer {who}: {message}"
+                found.append(Problem("npm-left-out", message, LEFT_HINT, about=who))
         return found
 
     def _gone_lately(self, now: Instant) -> list[NpmPeer]:
         here = set(map(_key, self.here))  # a peer sends its id only after it has connected
         gone = [peer for key, peer in self._gone.items() if key not in here]
-        return [peer for peer in gone if peer.left and now.mono_s - peer.left.mono_s < GONE_TOLD_S]
+        return [
+            peer for peer in gone if peer.left and now.mono_s - peer.left.mono_s < GONE_REPORTED_S
+        ]
 
 
 def _key(peer: NpmPeer) -> tuple[str, str]:
@@ -207,8 +209,8 @@ class NpmServer:
         """Serve a connection from an npm peer, and close its stream at the end."""
         who = remote_name(stream)
         if len(self.peers.here) >= CONNECTIONS_MAX:
-            words = "npm peer %s closed: too many are connected (%d)"
-            logger.warning(words, who, CONNECTIONS_MAX, extra=FROM_STRANGERS)
+            message = "npm peer %s closed: too many are connected (%d)"
+            logger.warning(message, who, CONNECTIONS_MAX, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
         await self._run(NpmPeer(who, NpmConversation(bridge, read_clocks())), stream)
@@ -239,17 +241,17 @@ class NpmServer:
 
     async def _run(self, peer: NpmPeer, stream: trio.SocketStream) -> None:
         """Run one conversation over `stream`, which is closed at the end."""
-        bell = Wakeup()
+        wakeup = Wakeup()
         node = self.node
         reason = "the connection was closed"
         our_doing = False
         keep_alive(stream)  # npm has no message for it
         self.peers.come(peer, read_clocks())
         try:
-            with node.watchers.add(bell.ring), node.waiters.add(bell.ring):
+            with node.watchers.add(wakeup.ring), node.waiters.add(wakeup.ring):
                 async with stream, trio.open_nursery() as nursery:
-                    nursery.start_soon(_write, peer.talk, stream, bell)
-                    await _read(peer, stream, bell)
+                    nursery.start_soon(_write, peer.talk, stream, wakeup)
+                    await _read(peer, stream, wakeup)
                     nursery.cancel_scope.cancel()
         except* ScuttledError as group:
             reason = str(first_error(group))
@@ -267,12 +269,12 @@ class NpmServer:
             self.peers.go(peer, reason, read_clocks(), our_doing=our_doing)
             name = f"{talk.peer} ({peer.address})" if talk.peer else peer.address
             counts = f"{talk.updates_in} updates in, {talk.updates_out} out"
-            words = "; ".join(filter(None, [counts, peer.problems]))
+            message = "; ".join(filter(None, [counts, peer.problems]))
             stranger = None if talk.peer else FROM_STRANGERS
-            logger.info("npm peer %s ended: %s; %s", name, peer.why, words, extra=stranger)
+            logger.info("npm peer %s ended: %s; %s", name, peer.why, message, extra=stranger)
 
 
-async def _read(peer: NpmPeer, stream: trio.SocketStream, bell: Wakeup) -> None:
+async def _read(peer: NpmPeer, stream: trio.SocketStream, wakeup: Wakeup) -> None:
     talk = peer.talk
     told: set[str] = set()  # causes that were logged already, each of them once
     with trio.move_on_after(HELLO_S) as patience:
@@ -289,11 +291,11 @@ async def _read(peer: NpmPeer, stream: trio.SocketStream, bell: Wakeup) -> None:
                 told.add(why)
                 who = talk.peer or peer.address
                 logger.warning("npm peer %s: an update was left out: %s", who, why)
-            bell.ring()
+            wakeup.ring()
     raise RemoteProtocolError(f"no header within {HELLO_S:.0f} s")
 
 
-async def _write(talk: NpmConversation, stream: trio.SocketStream, bell: Wakeup) -> None:
+async def _write(talk: NpmConversation, stream: trio.SocketStream, wakeup: Wakeup) -> None:
     outlet = StreamWriter(stream)
     while True:
         now = read_clocks()
@@ -303,4 +305,4 @@ async def _write(talk: NpmConversation, stream: trio.SocketStream, bell: Wakeup)
             continue
         due_s = talk.due_s()
         with trio.move_on_after(inf if due_s is None else max(due_s - now.mono_s, 0)):
-            await bell.wait()
+            await wakeup.wait()

@@ -53,13 +53,13 @@ HEADER_S = 0.25
 # Seconds within which the peer must send its header.
 HELLO_S = 10.0
 # If updates were left out because this node was full, the conversation ends once there is room, so
-# that the peer sends them again. It lasts at least ROOM_S seconds, and looks for room every
-# ROOM_LOOK_S.
-ROOM_S = 10.0
-ROOM_LOOK_S = 1.0
+# that the peer sends them again. It lasts at least FULL_MIN_S seconds, and looks for room every
+# CAPACITY_POLL_S.
+FULL_MIN_S = 10.0
+CAPACITY_POLL_S = 1.0
 DRAW_BYTES = 64 << 10
 # Updates examined in one draw.
-LOOKED_AT_MAX = 1000
+SCAN_ENTRIES_MAX = 1000
 # Different causes that are counted separately. They contain text from the peer.
 CAUSES_MAX = 20
 OTHER_CAUSES = "for other reasons"
@@ -72,7 +72,7 @@ class NpmConversation:
         self.bridge = bridge
         # The id in the peer's header; "" before it has arrived.
         self.peer = ""
-        self.heard_at: Instant | None = None  # when data last arrived
+        self.received_at: Instant | None = None  # when data last arrived
         self.updates_in = 0
         self.updates_out = 0
         # Number of updates that were not accepted from the peer, and not sent to it, by cause.
@@ -100,9 +100,9 @@ class NpmConversation:
         # Parts whose updates were left out, since they have no type. They may get one later.
         self._untyped: set[str] = set()
         # True if updates were left out because this node was full.
-        self._lacked_room = False
-        self._looked_s = now.mono_s  # when the peer was last checked for something to send
-        self._said_header = False
+        self._was_full = False
+        self._checked_s = now.mono_s  # when the peer was last checked for something to send
+        self._sent_header = False
         self._synced_out = False
         self._synced_in = False
 
@@ -113,7 +113,7 @@ class NpmConversation:
 
         Raises RemoteProtocolError at what npm cannot have sent, and StorageError like `set`.
         """
-        self.heard_at = now
+        self.received_at = now
         for message in self._lines.feed(data):
             match message:
                 case LeftOut(why):
@@ -137,7 +137,7 @@ class NpmConversation:
         self._claimed = times = read_clock(header)
         self.peer = header["id"]
         for source, ticks in times.items():
-            self._note_heard(source, ticks)
+            self._note_received(source, ticks)
         before = self.bridge.recall(self.peer)
         if all(times.get(npm, 0) >= ticks for npm, ticks in before.sent.items()):
             self._before = before
@@ -145,7 +145,7 @@ class NpmConversation:
             self._from_us = exact - before.others
         self._others = set(before.others) | (times.keys() - self._from_us)
 
-    def _note_heard(self, npm: str, ticks: int) -> None:
+    def _note_received(self, npm: str, ticks: int) -> None:
         """Record that the peer has `npm` up to `ticks`.
 
         At most SOURCES_MAX ids are recorded (I7). Updates of others may be echoed to the peer.
@@ -171,7 +171,7 @@ class NpmConversation:
                 self._postponed[npm] = min(ticks, self._postponed.get(npm, ticks))
         except (DataError, UsageError) as error:
             _count(self.left_out, error.message)
-            self._note_heard(npm, ticks)
+            self._note_received(npm, ticks)
 
     def _take(self, change: Any, ticks: int, npm: str, signature: Any, now: Instant) -> None:
         """Merge a change of the peer. Raises DataError, UsageError, Later or Refused if it can't.
@@ -206,12 +206,12 @@ class NpmConversation:
                 try:
                     self.bridge.node.capacity.check(model.name)
                 except StorageError:
-                    self._lacked_room = True
+                    self._was_full = True
                     raise Later("this node holds as much as storage.max_size allows") from None
             if self._adopt(model, said, ticks, npm, signature):
                 _settle_tie(model, before, ticks, now)
                 self.bridge.node.accepted(model, urgent=False)
-        self._note_heard(npm, ticks)
+        self._note_received(npm, ticks)
         if not self._shared.has(base, ticks, said.slot, part) and len(self._others) < SOURCES_MAX:
             self._others.add(npm)  # it is no echo
         self._shared.add(base, ticks, said.slot, part)
@@ -274,22 +274,22 @@ class NpmConversation:
 
     def due_s(self) -> float | None:
         """Return when `draw` may have something to send although nothing happened (monotonic)."""
-        if not self._said_header:
+        if not self._sent_header:
             return self._began_s + HEADER_S
-        if self._lacked_room:
-            return max(self._began_s + ROOM_S, self._looked_s + ROOM_LOOK_S)
+        if self._was_full:
+            return max(self._began_s + FULL_MIN_S, self._checked_s + CAPACITY_POLL_S)
         return None
 
     def wants_to_send(self, now: Instant) -> bool:
         """Return True while `draw` may have something to send. Cheap."""
-        self._looked_s = now.mono_s
-        if not self._said_header:
+        self._checked_s = now.mono_s
+        if not self._sent_header:
             return bool(self.peer) or now.mono_s >= self._began_s + HEADER_S
         if not self.peer:
             return False
         if not self._synced_out or self._why_again(now):
             return True
-        return any(self._follower(*part).has_something() for part in self.bridge.parts())
+        return any(self._follower(*part).has_news() for part in self.bridge.parts())
 
     def _why_again(self, now: Instant) -> str:
         """Return why updates that were left out can be accepted now, or "".
@@ -298,7 +298,7 @@ class NpmConversation:
         """
         if any(f"{self.bridge.bucket}{part}" in self.bridge.node.models for part in self._untyped):
             return "a part now has a type"
-        if self._lacked_room and now.mono_s >= self._began_s + ROOM_S:
+        if self._was_full and now.mono_s >= self._began_s + FULL_MIN_S:
             if not self.bridge.node.capacity.is_full:
                 return "this node can store updates again"
         return ""
@@ -309,8 +309,8 @@ class NpmConversation:
         Raises RemoteProtocolError if the peer has to reconnect to send updates again.
         """
         out = b""
-        if not self._said_header:
-            self._said_header = True
+        if not self._sent_header:
+            self._sent_header = True
             out = self._header()
         if not self.peer:
             return out
@@ -358,12 +358,12 @@ class NpmConversation:
     def _draw_part(self, part: str, follower: Follower, room: int) -> tuple[bytes, bool]:
         """Return lines with updates of one model, and whether there are more."""
         lines = b""
-        for _ in range(LOOKED_AT_MAX):
+        for _ in range(SCAN_ENTRIES_MAX):
             if len(lines) >= room:
                 break
             slot = follower.next_slot()
             if slot is None:
-                return lines, follower.has_something()
+                return lines, follower.has_news()
             lines += self._line(part, follower.model, slot)
         return lines, True
 

@@ -166,8 +166,8 @@ def _draw_flow(experiment: Experiment, figure: Figure) -> None:
     grid[0][0].set_ylabel("allowed rate (updates/s per node)")
     grid[1][0].set_ylabel("maximum staleness (s)")
     grid[0][1].legend(frameon=False, fontsize=8, loc="upper right")
-    words = "Flow control, messages of 100 updates, from 90 s on of 50: mean over nodes"
-    figure.suptitle(words, fontsize=10)
+    message = "Flow control, messages of 100 updates, from 90 s on of 50: mean over nodes"
+    figure.suptitle(message, fontsize=10)
 
 
 def _line(axes: Axes, order: str, values: list[float]) -> None:

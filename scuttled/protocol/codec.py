@@ -54,7 +54,7 @@ FRAME_BYTES_MAX = 1 << 20
 HELLO_BYTES_MAX = 4096  # before the peer's HELLO was accepted
 META_MAX = 2000  # characters of `meta` in a HELLO
 LABEL_MAX = 255  # characters of a name, an address, a version
-WORDS_MAX = 500  # characters of an error message from a peer
+MESSAGE_CHARS_MAX = 500  # characters of an error message from a peer
 FEATURES_MAX = 64  # in one HELLO
 PORT_MAX = 65535
 SECRET_BYTES_MAX = 64  # secret of an invitation
@@ -107,13 +107,13 @@ def _label(value: object) -> str:
     return value
 
 
-def _words(value: object) -> str:
+def _message(value: object) -> str:
     """Return a message for people, with characters that cannot be shown escaped.
 
     It may quote anything. It is never rejected for that, since it says why a link ended.
     """
-    if not isinstance(value, str) or len(value) > WORDS_MAX:
-        raise _unexpected(value, f"text of at most {WORDS_MAX} characters")
+    if not isinstance(value, str) or len(value) > MESSAGE_CHARS_MAX:
+        raise _unexpected(value, f"text of at most {MESSAGE_CHARS_MAX} characters")
     return one_line(value)
 
 
@@ -264,8 +264,8 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
     HAVE: (Have, (_label, _number, _times, _number)),
     PING: (Ping, (_number, _number, _bytes(0, 8), _flows)),
     PONG: (Pong, (_number, _number, _flows)),
-    BYE: (Bye, (_number, _words)),
-    ERROR: (ErrorMessage, (_number, _words, _label)),
+    BYE: (Bye, (_number, _message)),
+    ERROR: (ErrorMessage, (_number, _message, _label)),
     RESET: (Reset, (_label, _number, _runs, _number, _optional(_clock_and_floor))),
     ASK: (Ask, (_number, _label, _number, _buckets)),
     TELL: (Tell, (_number, _label, _eight, _buckets, _sums, _map(_key, _hash))),
@@ -358,9 +358,9 @@ def _oversize(data: bytes, size: int, most: int) -> RemoteProtocolError:
 
     If another program has dialled the port, the message names its protocol.
     """
-    words = f"frame of {size} bytes, at most {most}"
+    message = f"frame of {size} bytes, at most {most}"
     if data[:4] in (b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI"):
-        words = f"{words}: this is HTTP, but the port expects scuttled"
+        message = f"{message}: this is HTTP, but the port expects scuttled"
     elif data[:2] == b"\x16\x03":
-        words = f"{words}: this is TLS, but the port expects unencrypted scuttled"
-    return RemoteProtocolError(words)
+        message = f"{message}: this is TLS, but the port expects unencrypted scuttled"
+    return RemoteProtocolError(message)

@@ -6,8 +6,8 @@ sessions have anything to do (`_active`), and `draw` chooses the updates at the 
 
 *Catching up on a model from one peer at a time.* A peer sends what this node lacks once it has the
 CLOCK of this node. So while another link delivers, the CLOCK is held: until the peer there has
-committed, or has sent nothing for STILL_S. A newcomer with five links thus receives each key about
-once. Two rules keep nodes from waiting for each other:
+committed, or has sent nothing for CATCH_UP_IDLE_S. A newcomer with five links thus receives each
+key about once. Two rules keep nodes from waiting for each other:
 
 * A peer whose own CLOCK shows nothing new is answered at once.
 * A peer that has sent its CLOCK is only held for a link on which updates are known to come, not for
@@ -58,7 +58,7 @@ from scuttled.protocol.messages import (
     PaceMessage,
     Reset,
 )
-from scuttled.protocol.session import STILL_S, Session
+from scuttled.protocol.session import CATCH_UP_IDLE_S, Session
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.update import Instant
 
@@ -73,8 +73,8 @@ HAVE_DELAY_S = 0.05
 HAVE_BYTES = 64 << 10
 HAVE_STEP_S = 0.02
 
-# Seconds for which updates wait on a lazy link. Clocks are saved every 0.2 s, and a HAVE takes
-# another 0.05 s.
+# Seconds for which updates wait on a lazy link: time for the peer to get them on another path, to
+# save them, and to send its HAVE after HAVE_DELAY_S.
 LAZY_S = 0.3
 LAZY_S_MAX = 2.4
 # DELTAs in a row without anything new, after which the peer is asked to be lazy.
@@ -97,7 +97,7 @@ class Carrier:
         self.sends = True
         self.receives = True
         # When data last arrived.
-        self.heard_at = now
+        self.received_at = now
         # When an update was last sent or received, or a session started (monotonic).
         self.moved_s = now.mono_s
         self.bytes_in = 0
@@ -153,7 +153,7 @@ class Exchange:
             if model.overfull:
                 self.refuse_model(model.name, Code.SOURCES, model.overfull)
             else:
-                self._ask_for_updates(self._new_session(model), self.link.heard_at.mono_s)
+                self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
 
     def _others(self) -> "list[Exchange]":
         """Return the exchanges of the node's other links that are up."""
@@ -200,7 +200,7 @@ class Exchange:
         session = self.sessions.get(model.name)
         if session is None:
             if self.link.up and model.name not in self.stopped:
-                self._ask_for_updates(self._new_session(model), self.link.heard_at.mono_s)
+                self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
             return
         if session.cursor < model.log.born:
             self.restart(model)
@@ -214,18 +214,18 @@ class Exchange:
         """Have both ends send all they hold of a model, whatever the clocks cover (repair)."""
         if (session := self.sessions.get(name)) is not None:
             session.whole_due = True
-            self._schedule_clock(session, self.link.heard_at.mono_s)
+            self._schedule_clock(session, self.link.received_at.mono_s)
 
     def restart(self, model: Scuttlebutt) -> None:
         """Restart the session of `model`, whose state was replaced. The link stays up."""
         if (session := self.sessions.get(model.name)) is not None:
             session.void()
-            self._ask_for_updates(session, self.link.heard_at.mono_s)
+            self._ask_for_updates(session, self.link.received_at.mono_s)
 
     def restart_all(self) -> None:
         """Restart all sessions, because the two ends differ for an unknown reason."""
         for session in self.sessions.values():
-            self._ask_for_updates(session, self.link.heard_at.mono_s)
+            self._ask_for_updates(session, self.link.received_at.mono_s)
 
     def allow_skew(self, max_skew_ms: int) -> None:
         """Set how far ahead updates may be stamped. Updates refused before are requested again.
@@ -255,7 +255,7 @@ class Exchange:
         except Refusal as refusal:
             self.refuse_model(name, refusal.reason, refusal.message)
             return
-        now = self.link.heard_at
+        now = self.link.received_at
         self.host.peer_clock(model, message.times, now)
         session = self.sessions.get(name) or self._new_session(model)
         session.receive_clock(message)
@@ -266,24 +266,24 @@ class Exchange:
         if session.our_clock is None:
             self._ask_for_updates(session, now.mono_s)
 
-    def refuse_model(self, name: str, code: Code, words: str) -> None:
+    def refuse_model(self, name: str, code: Code, message: str) -> None:
         """End the model on this link, and send the peer the code and the reason."""
-        self._stop_model(name, words)
-        self._first[name] = ErrorMessage(code, words[: codec.WORDS_MAX], name)
+        self._stop_model(name, message)
+        self._first[name] = ErrorMessage(code, message[: codec.MESSAGE_CHARS_MAX], name)
         self.link.wake()
 
-    def _stop_model(self, name: str, words: str) -> None:
+    def _stop_model(self, name: str, message: str) -> None:
         """Remove the model from this link. Raises RemoteProtocolError beyond STOPPED_MAX models."""
-        self.stopped[name] = words
+        self.stopped[name] = message
         if len(self.stopped) > STOPPED_MAX:
             raise RemoteProtocolError(f"too many rejected models (at most {STOPPED_MAX})")
         self.sessions.pop(name, None)
         self._active.pop(name, None)
 
-    def take_refusal(self, name: str, words: str) -> None:
+    def take_refusal(self, name: str, message: str) -> None:
         """End a model that the peer refuses to share."""
         if name in self.sessions:
-            self._stop_model(name, words)
+            self._stop_model(name, message)
 
     # --- receiving ---
 
@@ -314,7 +314,7 @@ class Exchange:
             self._send_held_clocks(session)
         if received.end > received.start:
             self._duplicates = 0
-            self.quicken()
+            self.make_eager()
         elif delta.runs and session.covers(delta.runs):
             self._note_duplicate(now.mono_s)
         if delta.hurry:
@@ -394,11 +394,11 @@ class Exchange:
         for exchange in self._others():
             other = exchange.sessions.get(session.model.name)
             if other is not None and other.held_for is session:
-                exchange._schedule_clock(other, self.link.heard_at.mono_s)
+                exchange._schedule_clock(other, self.link.received_at.mono_s)
 
     # --- eager and lazy ---
 
-    def quicken(self) -> None:
+    def make_eager(self) -> None:
         """Switch a lazy link to eager mode, at both ends."""
         if not self.eager:
             self._be_eager()
@@ -571,7 +571,7 @@ class Exchange:
                 continue
             has_receipts = has_receipts or session.receipts.due
             if session.held_for is not None:
-                yield session.held_for.moved_s + STILL_S
+                yield session.held_for.moved_s + CATCH_UP_IDLE_S
             if session.refused:
                 yield now.mono_s + FUTURE_RETRY_S
             if session.send_s == inf and session.behind:

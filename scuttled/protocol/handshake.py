@@ -51,7 +51,7 @@ class Channel(NamedTuple):
         return self.certificate.key_digest == other.certificate.key_digest
 
     @property
-    def in_the_clear(self) -> bool:
+    def is_plaintext(self) -> bool:
         """True if others on the network can read and change the messages."""
         return not (self.encrypted or self.local)
 
@@ -76,16 +76,16 @@ UNKNOWN = Ends()
 class Refusal(ScuttledError):
     """Rejects a link or a model. The peer receives the code and the message."""
 
-    def __init__(self, code: Code, words: str) -> None:
-        super().__init__(words)
+    def __init__(self, code: Code, message: str) -> None:
+        super().__init__(message)
         self.reason = code
 
 
 class DuplicateId(Refusal):
     """The other node has our id and was started first, so this node has to take another id."""
 
-    def __init__(self, node_id: NodeId, words: str) -> None:
-        super().__init__(Code.AFRESH, words)
+    def __init__(self, node_id: NodeId, message: str) -> None:
+        super().__init__(Code.AFRESH, message)
         self.node_id = node_id
 
 
@@ -122,12 +122,12 @@ def check_hello(mine: Hello, theirs: Hello, max_skew_ms: int) -> None:
     if theirs.node_id == mine.node_id:
         if theirs.incarnation == mine.incarnation:
             raise Refusal(Code.SELF, "that address is this node")
-        words = _two_live(mine, theirs)
+        message = _describe_duplicate(mine, theirs)
         if (mine.began_ms, mine.incarnation) > (theirs.began_ms, theirs.incarnation):
             raise DuplicateId(
-                mine.node_id, f"{words}; {mine.name} started later and takes another id"
+                mine.node_id, f"{message}; {mine.name} started later and takes another id"
             )
-        raise Refusal(Code.TWIN, f"{words}; {theirs.name} started later and must take another id")
+        raise Refusal(Code.TWIN, f"{message}; {theirs.name} started later and must take another id")
     skew = theirs.wall_ms - mine.wall_ms
     if abs(skew) > max_skew_ms or SKEWED in theirs.features:
         way = "ahead of" if skew > 0 else "behind"
@@ -165,12 +165,12 @@ def replaced(old: Hello, new: Hello) -> tuple[Code, str]:
     if old.incarnation != new.incarnation and old.began_ms > new.began_ms:
         return (
             Code.TWIN,
-            f"{_two_live(new, old)}; {old.name} started later and must take another id",
+            f"{_describe_duplicate(new, old)}; {old.name} started later and must take another id",
         )
     return Code.DUPLICATE, "replaced by another link"
 
 
-def _two_live(one: Hello, other: Hello) -> str:
+def _describe_duplicate(one: Hello, other: Hello) -> str:
     return (
         f"two live nodes have the id {one.node_id.hex()}: {one.name} and {other.name} "
         "(was a state directory copied?)"
@@ -199,7 +199,7 @@ def check_floor(times: dict[Source, int], floor: dict[Source, int], model: str) 
         )
 
 
-def who_resets(mine: ClockMessage, peers: ClockMessage) -> Literal["i", "peer"] | None:
+def resetting_end(mine: ClockMessage, peers: ClockMessage) -> Literal["i", "peer"] | None:
     """Return which end has to take over the other's state, if any. Both ends agree on it.
 
     It is the end below the other's floor. If each lies below the other's, two clusters meet. Then

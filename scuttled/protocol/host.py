@@ -18,7 +18,7 @@ class End(NamedTuple):
     """Why a link ended."""
 
     code: Code
-    words: str
+    text: str
     by_peer: bool
 
 
@@ -79,7 +79,7 @@ class Host(ABC, Generic[LinkT]):
         If `peer` is an address, the node there has refused this one because of its clock.
         """
 
-    def met(self, link: LinkT, now: Instant) -> None:
+    def on_connected(self, link: LinkT, now: Instant) -> None:
         """Called when the peer's HELLO was accepted. If it was a probe, the link ends at once."""
 
     @abstractmethod
@@ -111,7 +111,7 @@ class Host(ABC, Generic[LinkT]):
         """Called after a DELTA was merged: wake the readers, and report what was refused."""
 
     @abstractmethod
-    def note_duplicate_id(self, node_id: NodeId, words: str) -> None:
+    def note_duplicate_id(self, node_id: NodeId, message: str) -> None:
         """Called when an older live node has `node_id`, by which this node was known on a link.
 
         The node takes another id, if that is still its own.

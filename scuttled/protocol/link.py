@@ -88,7 +88,7 @@ PING_IDLE_LED_S = 4.0
 # Different hashes in a row after which the sessions restart.
 UNEQUAL_MAX = 2
 # Codes that end a link without a fault. They are sent in a BYE, all others in an ERROR.
-PARTING = (
+ORDERLY_CODES = (
     *(Code.LEAVING, Code.DUPLICATE, Code.SELF, Code.AFRESH),
     *(Code.DONE, Code.PROBED, Code.FULL),
 )
@@ -176,15 +176,15 @@ class Link(Carrier):
         secret: bytes = b"",
         ends: Ends = UNKNOWN,
         purpose: str = "",
-        vet: Callable[[Hello], None] | None = None,
+        check_peer: Callable[[Hello], None] | None = None,
     ) -> None:
         """Begin the handshake. A node that dialled sends its HELLO first.
 
         `dialled` is the address as configured, or "" if the peer dialled. `secret` comes from the
         invitation with which this node joins; the channel has then proven the key of the inviter.
         `purpose` is a feature that the dialler's HELLO lists for this link alone: PROBE, TRIAL,
-        WANTED, NEEDED or "". `vet` receives the peer's HELLO, and raises Refusal if another node
-        was meant.
+        WANTED, NEEDED or "". `check_peer` receives the peer's HELLO, and raises Refusal if
+        another node was meant.
         """
         super().__init__(now)
         self.host = host
@@ -196,7 +196,7 @@ class Link(Carrier):
         # It begins lazy, and ends soon unless it brings news. The peer may have said so, too.
         self.trial = purpose == TRIAL
         self._purpose = purpose
-        self._vet = vet
+        self._check_peer = check_peer
         # The handshake sets `peer`, then `up`, then `ended`. None is ever reset. `ended` is why the
         # link is over. Incoming data is then ignored, but a last message may still be unsent.
         self.ended: End | None = None
@@ -210,7 +210,7 @@ class Link(Carrier):
         self.awaits: Future[None] | None = None
         self._held: Hello | None = None
         self.began = now
-        self.pulse = Heartbeat(now)
+        self.heartbeat = Heartbeat(now)
         self._unequal = 0  # PINGs in a row with another hash than ours
         self._frames = Frames()
         self._outbox: list[Message] = []  # at most OUTBOX_MAX
@@ -233,11 +233,11 @@ class Link(Carrier):
         Raises RemoteProtocolError if they are invalid; the caller then closes the link. If `awaits`
         is set afterwards, wait for it, and go on with b"".
         """
-        if now.mono_s - self.heard_at.mono_s >= SILENCE_S:
+        if now.mono_s - self.received_at.mono_s >= SILENCE_S:
             # This process was suspended for that long. The peer has given up, and the data is old.
             self.tick(now)
             return
-        self.heard_at = now
+        self.received_at = now
         self.bytes_in += len(data)
         held = [] if self._held is None else [self._held]
         self.awaits = self._held = None
@@ -269,7 +269,7 @@ class Link(Carrier):
             frames += self.exchange.draw(now, DRAW_BYTES - sum(map(len, frames)))
         data = b"".join(frames)
         if data:
-            self.pulse.sent_s = now.mono_s
+            self.heartbeat.sent_s = now.mono_s
             self.bytes_out += len(data)
             if now.mono_s + STALL_S < self.armed_s:
                 self.rearm()
@@ -280,8 +280,8 @@ class Link(Carrier):
         if not self.up:
             self.armed_s = self.began.mono_s + HELLO_S
             return self.armed_s
-        times = [self.heard_at.mono_s + SILENCE_S, *self.exchange.timers(now)]
-        if (ping_s := self.pulse.due_s()) is not None:
+        times = [self.received_at.mono_s + SILENCE_S, *self.exchange.timers(now)]
+        if (ping_s := self.heartbeat.due_s()) is not None:
             times += [ping_s, *self.exchange.stalls()]
         self.armed_s = min(times)
         return self.armed_s
@@ -290,36 +290,36 @@ class Link(Carrier):
         """Do what is due: close a silent link, ping an idle one, request refused updates again."""
         if not self.up and now.mono_s >= self.began.mono_s + HELLO_S:
             self.close(Code.PROTOCOL, f"no handshake within {HELLO_S:.0f} s")
-        if (silence := now.mono_s - self.heard_at.mono_s) >= SILENCE_S:
+        if (silence := now.mono_s - self.received_at.mono_s) >= SILENCE_S:
             self.close(Code.PROTOCOL, f"silent for {silence:.0f} s")
         if not self.up or self.ended is not None:
             return
         self.exchange.tick(now)
         # The PONG shows that the peer has read all that was sent before. A paused session needs it.
-        due_s = self.pulse.due_s()
+        due_s = self.heartbeat.due_s()
         if due_s is not None and (now.mono_s >= due_s or self.exchange.is_paused(now)):
             self._ping(now)
 
     def ask_time(self, now: Instant) -> None:
         """Send a PING now, even on a busy link, to measure the peer's wall clock again."""
-        if self.up and self.ended is None and self.pulse.due_s() is not None:
+        if self.up and self.ended is None and self.heartbeat.due_s() is not None:
             self._ping(now)
 
-    def close(self, code: Code, words: str) -> None:
+    def close(self, code: Code, message: str) -> None:
         """End the link from this side. A last `draw` returns the message with the reason."""
         if self.ended is None:
-            self.ended = End(code, words, by_peer=False)
-            last_message = Bye if code in PARTING else ErrorMessage
-            self._outbox = [last_message(code, words[: codec.WORDS_MAX])]
+            self.ended = End(code, message, by_peer=False)
+            last_message = Bye if code in ORDERLY_CODES else ErrorMessage
+            self._outbox = [last_message(code, message[: codec.MESSAGE_CHARS_MAX])]
             self.wake()
             self.rearm()  # the last message has a time limit
 
-    def close_unneeded(self, words: str) -> None:
+    def close_unneeded(self, message: str) -> None:
         """Close a link that this node does not need.
 
         A peer that does not know Code.FULL receives Code.LEAVING instead.
         """
-        self.close(Code.FULL if self.knows(FULL) else Code.LEAVING, words)
+        self.close(Code.FULL if self.knows(FULL) else Code.LEAVING, message)
 
     def bounds(self) -> dict[str, tuple[int, int]]:
         """Return the current and the maximum size of everything that an open link holds (I7)."""
@@ -387,12 +387,12 @@ class Link(Carrier):
             case Ping():
                 self._take_ping(message, now)
             case Pong():
-                if self.pulse.take_pong(message, now):
-                    self.exchange.delivered(self.pulse.pinged_s, self.pulse.rtt_s or 0.0)
-            case ErrorMessage(_, words, model) if model:
-                self.exchange.take_refusal(model, words)
-            case Bye(code, words) | ErrorMessage(code, words):
-                self._over(code, words)
+                if self.heartbeat.take_pong(message, now):
+                    self.exchange.delivered(self.heartbeat.pinged_s, self.heartbeat.rtt_s or 0.0)
+            case ErrorMessage(_, text, model) if model:
+                self.exchange.take_refusal(model, text)
+            case Bye(code, text) | ErrorMessage(code, text):
+                self._over(code, text)
             case Hello() | Join() | Proof():
                 raise RemoteProtocolError(f"{type(message).__name__} after HELLO")
             case _:
@@ -401,10 +401,10 @@ class Link(Carrier):
     def _take_first(self, message: Message, now: Instant) -> None:
         """Process a message that arrives before a HELLO was accepted. May raise Refusal."""
         match message:
-            case Bye(code, words) | ErrorMessage(code, words):
+            case Bye(code, text) | ErrorMessage(code, text):
                 if code == Code.SKEW:
                     self.host.note_clock(self.dialled, now)
-                self._over(code, words)
+                self._over(code, text)
             case _ if self._held is not None:  # the peer has to wait for our HELLO
                 raise RemoteProtocolError(f"{type(message).__name__} before the answer to HELLO")
             case Join(secret) if not self.dialled:
@@ -433,8 +433,8 @@ class Link(Carrier):
                 if not self.channel.local:
                     host.note_clock(peer, now)
             check_hello(mine, peer, host.max_skew_ms)
-            if self._vet is not None:
-                self._vet(peer)
+            if self._check_peer is not None:
+                self._check_peer(peer)
             is_probe = self.probe or PROBE in peer.features
             self._admission = iter(())
             if self._shown or not is_probe:
@@ -447,7 +447,7 @@ class Link(Carrier):
         self.peer = peer
         self.sends, self.receives = directions(mine, peer)
         self._frames.trust()
-        host.met(self, now)
+        host.on_connected(self, now)
         self.trial = self.trial or self.knows(TRIAL)
         if self.probe or self.knows(PROBE):
             self.close(Code.PROBED, "this was a probe of the address")
@@ -487,18 +487,18 @@ class Link(Carrier):
             raise Refusal(Code.AFRESH, "this node changed its id after its HELLO")
         self.host.establish(self, now)
         self.up = True
-        self.pulse.leads = bool(self.dialled)
+        self.heartbeat.leads = bool(self.dialled)
         if self.knows(RATES):
-            self.pulse.flow_control = self.host.flow_control
+            self.heartbeat.flow_control = self.host.flow_control
         self.exchange.begin(self.host.models_to_share(), lazy=self.trial)
         self._ping(now)
 
-    def _over(self, code: int, words: str) -> None:
+    def _over(self, code: int, message: str) -> None:
         """End the link because the peer said so."""
         # TWIN is about the id in our HELLO, and the node may have another one by now.
         if code == Code.TWIN and self._known_as is not None:
-            self.host.note_duplicate_id(self._known_as, words)
-        self.ended = End(Code(code) if code in set(Code) else Code.PROTOCOL, words, by_peer=True)
+            self.host.note_duplicate_id(self._known_as, message)
+        self.ended = End(Code(code) if code in set(Code) else Code.PROTOCOL, message, by_peer=True)
 
     # --- heartbeat ---
 
@@ -507,7 +507,7 @@ class Link(Carrier):
         if len(self._outbox) >= OUTBOX_MAX:
             self.close(Code.PROTOCOL, f"the peer reads no data: {OUTBOX_MAX} messages are waiting")
         else:
-            self._post(self.pulse.ping(now, self._hash_if_idle(now)))
+            self._post(self.heartbeat.ping(now, self._hash_if_idle(now)))
 
     def _hash_if_idle(self, now: Instant) -> bytes:
         """Return a hash over all clocks, or b"" if an update has moved recently."""
@@ -517,7 +517,7 @@ class Link(Carrier):
         """Answer a PING. Restart all sessions if its clock hash shows that the ends differ."""
         # Only the latest PING needs an answer.
         self._outbox = [message for message in self._outbox if not isinstance(message, Pong)]
-        self._post(self.pulse.answer(ping, now))
+        self._post(self.heartbeat.answer(ping, now))
         ours = self._hash_if_idle(now) if ping.clocks else b""
         self._unequal = self._unequal + 1 if ours and ours != ping.clocks else 0
         if self._unequal >= UNEQUAL_MAX:

@@ -223,14 +223,14 @@ class Bye(NamedTuple):
     """Ends the link on purpose. It does not mean that the node failed."""
 
     code: int
-    words: str
+    text: str
 
 
 class ErrorMessage(NamedTuple):
     """Ends the link, or one model on it, because the receiver did something wrong."""
 
     code: int
-    words: str
+    text: str
     model: str = ""
 
 

@@ -81,7 +81,7 @@ class Flight:
     def delivered(self, before_s: float, rtt_s: float = 0.0) -> None:
         """Note that the peer has read what was sent before `before_s` (monotonic)."""
         self.stall_s = STALL_S + 2 * rtt_s
-        while self.under_way and self._frames[self._read].sent_s <= before_s:
+        while self.in_flight and self._frames[self._read].sent_s <= before_s:
             self._unread_bytes -= self._frames[self._read].size
             self._read += 1
 
@@ -96,7 +96,7 @@ class Flight:
         }
 
     @property
-    def under_way(self) -> bool:
+    def in_flight(self) -> bool:
         """True while something may still be in a socket's buffer, as far as this node knows."""
         return self._read < len(self._frames)
 
@@ -109,7 +109,7 @@ class Flight:
 
     def stall_at(self) -> float:
         """Return when the oldest unread frame will have been in flight for too long (monotonic)."""
-        return self._frames[self._read].sent_s + self.stall_s if self.under_way else inf
+        return self._frames[self._read].sent_s + self.stall_s if self.in_flight else inf
 
     def drew(self, now_s: float, *, left: bool) -> None:
         """Note whether the last draw had to leave updates for the next one."""
@@ -188,7 +188,7 @@ class Receipts:
     @property
     def is_urgent(self) -> bool:
         """True if a writer waits for something that the peer was not told yet."""
-        return self._reported_to < self.model.hurry_to
+        return self._reported_to < self.model.urgent_to
 
     def next(self, round_: int) -> Have | None:
         """Return a HAVE of what has reached the disk since the last one, or None."""

@@ -45,7 +45,7 @@ from collections.abc import Iterable
 from enum import Enum
 from math import inf
 
-from scuttled.protocol.handshake import check_floor, who_resets
+from scuttled.protocol.handshake import check_floor, resetting_end
 from scuttled.protocol.messages import ClockMessage, Delta, Have, Reset
 from scuttled.protocol.progress import Flight, Receipts
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
@@ -62,7 +62,7 @@ from scuttled.replica.update import (
 )
 
 # A session that has received nothing for this long is no longer expected to catch this node up.
-STILL_S = 1.0
+CATCH_UP_IDLE_S = 1.0
 # Stretches of the log that a session remembers to skip. Beyond that it sends duplicates.
 SKIPS_MAX = 256
 # Bytes of msgpack around each record.
@@ -229,7 +229,7 @@ class Session:
         self.complete = False
         if self.our_clock is None or self.their_clock is None:
             return
-        match who_resets(self.our_clock, self.their_clock):
+        match resetting_end(self.our_clock, self.their_clock):
             case None:
                 self.state = State.STREAMING
                 self.complete = not (self.their_clock.times if self._whole else self.lacks_some())
@@ -262,10 +262,10 @@ class Session:
     def catches_up(self, now_s: float) -> bool:
         """Return whether this node is catching up through this session, or is about to.
 
-        `now_s` is monotonic. Returns False once STILL_S seconds have passed without an update, or
-        if an update was refused, so that another link can take over.
+        `now_s` is monotonic. Returns False once CATCH_UP_IDLE_S seconds have passed without an
+        update, or if an update was refused, so that another link can take over.
         """
-        return not (self.complete or self.refused) and now_s < self.moved_s + STILL_S
+        return not (self.complete or self.refused) and now_s < self.moved_s + CATCH_UP_IDLE_S
 
     def lacks_some(self) -> bool:
         """Return whether the peer reported updates that our clock does not cover yet."""
@@ -337,7 +337,7 @@ class Session:
         if not runs and not commit:
             return None
         # The frame holds some of the updates that a writer is waiting for.
-        hurry = bool(runs) and start < model.hurry_to
+        hurry = bool(runs) and start < model.urgent_to
         return Delta(model.name, self._their_round, [*runs.items()], self.cursor, commit, hurry)
 
     def pass_known(self) -> None:
@@ -584,7 +584,7 @@ class Session:
 
     @property
     def why_refused(self) -> str:
-        """Why updates of the peer are refused, in words that follow "updates are"; or ""."""
+        """Why updates of the peer are refused, as text that follows "updates are"; or ""."""
         if self.doubts:
             return f"not verified: {', '.join(sorted(self.doubts))}"
         return "stamped too far in the future" if self.refused else ""
@@ -608,7 +608,7 @@ class Session:
             or self.held_for
             or self.refused
             or self.receipts.pending
-            or self.flight.under_way
+            or self.flight.in_flight
             or self.behind
         )
 

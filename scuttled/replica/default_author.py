@@ -69,4 +69,4 @@ def _renew_in_forks() -> None:
 def _renew_all() -> None:
     """Give every author a new life. Runs in the child after a fork."""
     for author in tuple(_AUTHORS):
-        author.live_as(1 + secrets.randbelow(LIFE_MAX))
+        author.begin_life(1 + secrets.randbelow(LIFE_MAX))

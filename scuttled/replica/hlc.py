@@ -96,14 +96,14 @@ class Author:
         # The time for operations that are called by name, in ms since the epoch. Without a wall
         # clock, this is the time of the highest known timestamp.
         self.now_ms = now_ms or (lambda: self.hlc.last // TICKS_PER_MS)
-        self.live_as(life)
+        self.begin_life(life)
         # The source under which the state that this node loaded was written.
         self.before = self.source
 
     def __repr__(self) -> str:
         return f"<Author {self.node_id.hex()}, life {self.life}>"
 
-    def live_as(self, life: int) -> None:
+    def begin_life(self, life: int) -> None:
         """Continue under a new source, since this node may have forgotten its own updates (I5)."""
         if type(life) is not int or not 1 <= life <= LIFE_MAX:
             raise UsageError(f"invalid life {life!r:.40} of an author (allowed: 1 to {LIFE_MAX})")

@@ -33,7 +33,7 @@ EVENTS = (
 OF_ONE_KEY = "change:"  # followed by a key, this is an event as well
 
 # The highest stamp: clones accept each other's updates whatever their time.
-_EVER = stamp(TIMESTAMP_MAX)
+_STAMP_MAX = stamp(TIMESTAMP_MAX)
 
 Callback = Callable[..., Any]
 
@@ -132,8 +132,8 @@ class Observers:
         # Updates below this log position were reported to the callbacks.
         self._cursor = model.log.end
         # True while callbacks run, so that a write by one of them does not start a second loop.
-        self._telling = False
-        # What callbacks have raised since the last error was passed on.
+        self._notifying = False
+        # The errors of callbacks since the last error was passed on.
         self._errors: list[Exception] = []
 
     def add(self, event: str, callback: Callback) -> None:
@@ -231,13 +231,13 @@ class Observers:
         """Report that the log has grown or the clock has moved."""
         for wake in self.readers:
             self._call(wake)
-        if self._telling:
+        if self._notifying:
             return  # A callback wrote: the loop that called it will report this update as well.
-        self._telling = True
+        self._notifying = True
         try:
             self._notify_updates()
         finally:
-            self._telling = False
+            self._notifying = False
         self._raise_first()
 
     def _notify_updates(self) -> None:
@@ -303,7 +303,7 @@ def _forward(model: Observed, other: Observed) -> Callable[[], None]:
         try:
             runs = [(source, [record]) for _, record, source in model.log.entries(start)]
             if runs:
-                receiver.receive(runs, _EVER)
+                receiver.receive(runs, _STAMP_MAX)
             if not receiver.clock.covers_all(model.clock.items()):
                 receiver.commit(model.clock.items())
             if receiver is not other:

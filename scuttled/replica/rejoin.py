@@ -96,7 +96,7 @@ def rejoin(
     report.taken = whole.log.live
     report.covered = report.held - len(alone)
     if model.clock[author.source] > whole.clock[author.source]:
-        author.live_as(author.life + 1)
+        author.begin_life(author.life + 1)
         report.life = author.life
     unclaimed = model.unclaimed
     discarded = model.become(whole)

@@ -23,7 +23,7 @@ from scuttled.replica.arrival_log import SEGMENT_ENTRIES, ArrivalLog, Segment
 from scuttled.replica.hlc import Author
 from scuttled.replica.observers import Callback, Observers
 from scuttled.replica.signatures import verify
-from scuttled.replica.sources import SOURCES_MAX, Room, check_together
+from scuttled.replica.sources import SOURCES_MAX, SourceLimits, check_together
 from scuttled.replica.storage_cursor import Marks, Saved
 from scuttled.replica.update import (
     CHANGE_BYTES_MAX,
@@ -44,7 +44,7 @@ from scuttled.replica.version_vector import Clock
 COMPACT_ENTRIES_MIN = 1024
 ENTRY_BYTES = 220  # memory that an update takes in slots, index and log, besides its record
 RESET_GAP = 1 << 24  # positions; more updates than a node accepts while it gathers a peer's state
-DOUBT_AGAIN_TICKS = 60_000 * TICKS_PER_MS  # until unverified updates are requested again
+UNVERIFIED_RETRY_TICKS = 60_000 * TICKS_PER_MS  # until unverified updates are requested again
 
 
 class Received(NamedTuple):
@@ -92,7 +92,7 @@ def _new_author() -> Author:
     return new_author()
 
 
-class Scuttlebutt(Room, ABC):
+class Scuttlebutt(SourceLimits, ABC):
     """One model on one node. Pure: time is an argument, and it does no I/O.
 
     Both ends of a stream identify the model by its name. Without an `author` the model creates a
@@ -123,7 +123,7 @@ class Scuttlebutt(Room, ABC):
         # True if the model holds updates that its clock does not claim: see node/clock_repair.
         self.unclaimed = False
         # Peers are asked to save updates below this log position at once: see `hurry`.
-        self.hurry_to = 0
+        self.urgent_to = 0
         self.log = ArrivalLog()
         # `_compact` runs when the log holds this many entries.
         self._compact_at = COMPACT_ENTRIES_MIN
@@ -200,7 +200,7 @@ class Scuttlebutt(Room, ABC):
         author = self.author
         source = author.source
         if not self.clock[source]:
-            self.check_room()
+            self.check_source_limit()
         first = author.hlc.next(wall_ms, len(changes))
         # The same as `stamp`, which as a call would take as long as the rest of the loop.
         records = [
@@ -227,7 +227,7 @@ class Scuttlebutt(Room, ABC):
         if timestamp <= known:
             return False
         if not known:
-            self.check_room(bridged=True)
+            self.check_source_limit(bridged=True)
         self.author.hlc.observe(timestamp)
         record = stamp(timestamp) + change
         if self.author.signer is not None:
@@ -256,7 +256,7 @@ class Scuttlebutt(Room, ABC):
             runs, doubted, sources = verify(verifier, self.name, runs)
             # Treat these sources like ones with updates from the future: their commits are not
             # accepted, and the updates are requested again later (I4).
-            later = stamp(timestamp_of(limit) + DOUBT_AGAIN_TICKS)
+            later = stamp(timestamp_of(limit) + UNVERIFIED_RETRY_TICKS)
             future.update(dict.fromkeys(sources, later))
         for source, records in runs:
             if not records:
@@ -448,7 +448,7 @@ class Scuttlebutt(Room, ABC):
 
     def hurry(self) -> None:
         """Ask peers to save what the log holds now at once, because a writer waits for it."""
-        self.hurry_to = self.log.end
+        self.urgent_to = self.log.end
 
     @property
     def is_system(self) -> bool:

@@ -536,7 +536,7 @@ class Slots(Scuttlebutt):
 
     def _index(self, positions: list[int], records: list[bytes], sources: list[Source]) -> None:
         """Rebuild slots, expiries and tombstones from the restored entries."""
-        slots = self._slots.parts[0]  # nobody waits for an answer yet, so one dictionary will do
+        slots = self._slots.parts[0]  # no request is served yet, so one dictionary will do
         self._expired_ms = self.log.storage.on_disk.marks.expired_ms
         self.bytes += sum(map(len, records))
         for position, record, source in zip(positions, records, sources, strict=True):

@@ -41,10 +41,10 @@ class Crowding(NamedTuple):
     """How close a model is to the maximum."""
 
     step: str  # many, bridged, full or over; each limits further what can be done with the model
-    words: str
+    text: str
 
 
-class Room:
+class SourceLimits:
     """The sources of one model, as far as they are limited: a base of `Scuttlebutt`."""
 
     name: str
@@ -59,7 +59,7 @@ class Room:
     def _most(self) -> int:
         return GUEST_SOURCES_MAX if self.author.is_guest else SOURCES_MAX
 
-    def check_room(self, *, bridged: bool = False) -> None:
+    def check_source_limit(self, *, bridged: bool = False) -> None:
         """Raise Refused if there is no room for the author, or for another bridged client."""
         most = BRIDGED_SOURCES_MAX if bridged else self._most()
         if len(self.clock) >= most:
@@ -84,15 +84,15 @@ class Room:
         count = len(self.clock)
         if count < SOURCES_MANY:
             return None
-        words = f"model {self.name} has {count:,} sources of at most {SOURCES_MAX:,}"
+        message = f"model {self.name} has {count:,} sources of at most {SOURCES_MAX:,}"
         if count > SOURCES_MAX:
-            return Crowding("over", f"{words}: it is not synchronized with any peer")
+            return Crowding("over", f"{message}: it is not synchronized with any peer")
         if not self.has_room:
-            return Crowding("full", f"{words}: this node can't write to it")
+            return Crowding("full", f"{message}: this node can't write to it")
         if count >= BRIDGED_SOURCES_MAX:
-            return Crowding("bridged", f"{words}: npm peers with new ids are rejected")
+            return Crowding("bridged", f"{message}: npm peers with new ids are rejected")
         most = "each npm id, program and life of a node that has written counts"
-        return Crowding("many", f"{words}: {most}")
+        return Crowding("many", f"{message}: {most}")
 
 
 def _too_many(count: int, model: str) -> str:

@@ -37,7 +37,7 @@ class Follower:
         # Revision of the clock and durable position when the first of each source was examined.
         self._looked = (-1, -1)
 
-    def has_something(self) -> bool:
+    def has_news(self) -> bool:
         """Return True if `next_slot` may return something. Cheap."""
         log = self.model.log
         if self._cursor < log.end or self._waiting:
@@ -47,7 +47,7 @@ class Follower:
     def next_slot(self) -> Slot | None:
         """Return the next update that is not superseded, which may be a deletion, or None.
 
-        After None, call again as soon as `has_something` returns True.
+        After None, call again as soon as `has_news` returns True.
         """
         if self._cursor < self.model.log.end and not self._gather():
             return None

@@ -19,7 +19,7 @@ from weakref import WeakSet
 # What is sent to a child that has to end, and the seconds that it then has. A second SIGTERM makes
 # `scuttled on` kill the program that it runs, which has its own group.
 ENDING = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5.0))
-LOOK_S = 0.02  # interval of checks whether it has ended
+POLL_S = 0.02  # interval of checks whether it has ended
 
 
 class Child(Popen[bytes]):
@@ -58,7 +58,7 @@ class Child(Popen[bytes]):
         return self.returncode if self.returncode >= 0 else 128 - self.returncode
 
     def ending(self) -> Iterator[None]:
-        """End it with all that it has started. Yields whenever the caller should sleep for LOOK_S.
+        """End it with all that it has started. Yields whenever the caller should sleep for POLL_S.
 
         A process may remain: one that waits for a dead disk cannot be ended.
         """
@@ -74,7 +74,7 @@ class Child(Popen[bytes]):
     def end(self) -> None:
         """Do the same, and sleep meanwhile."""
         for _ in self.ending():
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
 
 _started: WeakSet[Child] = WeakSet()

@@ -275,13 +275,13 @@ class LogFormatter(logging.Formatter):
 
         It includes the error if tracebacks are off, and how often the line was repeated.
         """
-        words = record.getMessage()
+        message = record.getMessage()
         error = record.exc_info[1] if record.exc_info else None
         if error is not None and not self.shows_tracebacks:
-            words += f": {type(error).__name__}: {error}"
+            message += f": {type(error).__name__}: {error}"
         if count := getattr(record, "repeated", 0):
-            words += f" ({count:,} more like it in the last minute)"
-        return words
+            message += f" ({count:,} more like it in the last minute)"
+        return message
 
     def format(self, record: logging.LogRecord) -> str:
         message = self.message(record)
@@ -363,10 +363,10 @@ class DaemonLog(logging.StreamHandler[Any]):
         if record.levelno < self.written_from:
             return
         if isinstance(self.stream, UnblockedOutput) and (count := self.stream.take_left_out()):
-            words = (
+            text = (
                 "%d lines are missing here, because the output was not read (hint: scuttled logs)"
             )
-            details = (logger.name, logging.WARNING, __file__, 0, words, (count,), None)
+            details = (logger.name, logging.WARNING, __file__, 0, text, (count,), None)
             super().emit(logging.LogRecord(*details))
         super().emit(record)
 
@@ -437,7 +437,7 @@ def log_repeats(*, rest: bool = False) -> None:
 
 def _log_unraisable(found: "sys.UnraisableHookArgs") -> None:
     """Log an error that can't be raised, such as one in a finalizer."""
-    words = found.err_msg or "ignored"
+    message = found.err_msg or "ignored"
     error = found.exc_value
     info = (type(error), error, found.exc_traceback) if error is not None else None
-    logger.error("%s: %r", words, found.object, exc_info=info)
+    logger.error("%s: %r", message, found.object, exc_info=info)

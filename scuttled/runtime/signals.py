@@ -19,7 +19,7 @@ from types import FrameType
 import trio
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
-HEEDED = (*STOPPING, signal.SIGHUP)
+HANDLED = (*STOPPING, signal.SIGHUP)
 # Capacity of a pipe. Each signal writes one byte, which is dropped if the pipe is full.
 WAKE_BYTES = 65536
 
@@ -37,7 +37,7 @@ class Signals:
     def __init__(self) -> None:
         # Signals that have not arrived. The handler is this dict's `pop`: it removes the signal,
         # and keeps no reference to the frame that it receives.
-        self._awaited: dict[int, FrameType | None] = dict.fromkeys(HEEDED)
+        self._awaited: dict[int, FrameType | None] = dict.fromkeys(HANDLED)
         self._stop: int | None = None
         self._woken: int | None = None  # the read end of the pipe
 
@@ -50,7 +50,7 @@ class Signals:
 
     def _arrived(self) -> list[int]:
         """Return the signals that arrived and are not handled yet, those that ask to stop first."""
-        return [number for number in HEEDED if number not in self._awaited]
+        return [number for number in HANDLED if number not in self._awaited]
 
     def check(self) -> None:
         """Raise StopAsked if a signal asked to stop. For work that can be started again."""
@@ -83,7 +83,7 @@ class Signals:
             return
         self._woken, waking = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         woken_before = signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
-        before = {number: signal.signal(number, self._awaited.pop) for number in HEEDED}
+        before = {number: signal.signal(number, self._awaited.pop) for number in HANDLED}
         try:
             yield self
         except BaseException:

@@ -44,7 +44,7 @@ class ShortWaits(trio.abc.Instrument):
     def __init__(self) -> None:
         self._loop = -1  # the descriptor on which trio waits; -1: no short waits
         self._ready: set[trio.lowlevel.Task] = set()  # tasks that were woken and have not run yet
-        self._again_s = 0.0  # no short waits before this time
+        self._retry_s = 0.0  # no short waits before this time
 
     def begin(self) -> None:
         """Allow short waits in the event loop that runs here, if its descriptor can be found.
@@ -68,11 +68,11 @@ class ShortWaits(trio.abc.Instrument):
 
     def is_readable(self, descriptor: int) -> bool:
         """Wait a moment for data, if that is allowed. Returns False if trio has to wait for it."""
-        if self._loop < 0 or self._ready or perf_counter() < self._again_s:
+        if self._loop < 0 or self._ready or perf_counter() < self._retry_s:
             return False
         state = trio.lowlevel.current_statistics()  # trio counts all its readers for this
         if state.io_statistics.tasks_waiting_read > READERS_MAX:
-            self._again_s = perf_counter() + 1
+            self._retry_s = perf_counter() + 1
             return False
         due_s = state.seconds_to_next_deadline
         if due_s <= 0:
@@ -106,7 +106,7 @@ class Wakeup:
         """Wake the waiter. Raises RuntimeError in any thread but the waiter's."""
         if self._waiter is not None:
             if get_ident() != self._thread:
-                raise RuntimeError("a bell was rung in a thread without a task that waits for it")
+                raise RuntimeError("a wakeup was rung in a thread without a task that waits for it")
             waiter = self._waiter
             self._waiter = None
             trio.lowlevel.reschedule(waiter)
@@ -133,7 +133,7 @@ class Wakeup:
     async def wait(self) -> None:
         """Wait until it is rung. This is no checkpoint if it was rung since the last wait."""
         if not self._rung:
-            assert self._waiter is None, "two tasks wait for one bell"
+            assert self._waiter is None, "two tasks wait for one wakeup"
             self._waiter = trio.lowlevel.current_task()
             self._thread = get_ident()
             await trio.lowlevel.wait_task_rescheduled(self._abort)
@@ -148,22 +148,22 @@ class Wakeup:
         return trio.lowlevel.Abort.SUCCEEDED
 
 
-# --- beats ---
+# --- periodic tasks ---
 #
 # A daemon has half a dozen tasks that check something now and then. Aligned to the same moments,
 # they wake an idle machine once a second instead of six times.
 
-BEAT_S = 1.0
+PERIOD_S = 1.0
 
 
-def next_beat() -> float:
-    """Return when the next beat is, in seconds of trio's clock."""
-    return (trio.current_time() // BEAT_S + 1) * BEAT_S
+def next_period() -> float:
+    """Return when the next period begins, in seconds of trio's clock."""
+    return (trio.current_time() // PERIOD_S + 1) * PERIOD_S
 
 
-async def sleep_to_beat() -> None:
-    """Sleep until the next beat, for at most BEAT_S."""
-    await trio.sleep_until(next_beat())
+async def sleep_to_next_period() -> None:
+    """Sleep until the next period begins, for at most PERIOD_S."""
+    await trio.sleep_until(next_period())
 
 
 # --- turns ---

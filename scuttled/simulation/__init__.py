@@ -22,12 +22,12 @@ gaps in the rules of replication.
 
 from scuttled.simulation.history import Violation
 from scuttled.simulation.trial import SAFETY_S, Outcome, Plan, Summary, Trial, run_many, run_one
-from scuttled.simulation.world import ALL, WORDS, Faults
+from scuttled.simulation.world import ALL, DESCRIPTIONS, Faults
 
 __all__ = [
     "ALL",
+    "DESCRIPTIONS",
     "SAFETY_S",
-    "WORDS",
     "Faults",
     "Outcome",
     "Plan",

@@ -291,8 +291,8 @@ class Register:
         if self.states_go_back:
             is_right = is_right or statement.kind != "expel"
         if not is_right:
-            words = f"{short(statement.signer)} signed {statement.kind} {short(statement.key)}"
-            raise Violation(f"{words} without a request")
+            message = f"{short(statement.signer)} signed {statement.kind} {short(statement.key)}"
+            raise Violation(f"{message} without a request")
 
     def check_uses(self, inviter: bytes, admitted: set[bytes]) -> None:
         """Raise Violation if an invitation has admitted more keys than it has uses."""

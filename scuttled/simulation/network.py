@@ -227,8 +227,8 @@ class SimulatedStream(trio.abc.HalfCloseableStream):
             self.out.end()
             # Data that still arrives is answered by a reset.
             self.into.closed = self.into.broken = True
-            for bell in (self.into.readable, self.into.writable, self.out.writable):
-                bell.ring()
+            for wakeup in (self.into.readable, self.into.writable, self.out.writable):
+                wakeup.ring()
             self.out.way.pipes.pop(self.out, None)
         await trio.lowlevel.checkpoint()
 
@@ -240,7 +240,7 @@ class SimulatedListener(trio.abc.Listener[trio.abc.Stream]):
         self.network = network
         self.name = name
         self._waiting: deque[SimulatedStream] = deque()
-        self._bell = Wakeup()
+        self._wakeup = Wakeup()
 
     def __str__(self) -> str:
         return self.name
@@ -249,12 +249,12 @@ class SimulatedListener(trio.abc.Listener[trio.abc.Stream]):
         if len(self._waiting) >= BACKLOG:
             raise _refused()
         self._waiting.append(stream)
-        self._bell.ring()
+        self._wakeup.ring()
 
     async def accept(self) -> trio.abc.Stream:
         await trio.lowlevel.checkpoint()
         while not self._waiting:
-            await self._bell.wait()
+            await self._wakeup.wait()
         return self._waiting.popleft()
 
     async def aclose(self) -> None:

@@ -70,7 +70,7 @@ TREES = 0.2
 # Number of links that a machine wants in the other runs, alternately. They include random members.
 LINKS = (2, 3)
 # Seconds between checks of limits and of convergence.
-LOOK_S = 0.5
+POLL_S = 0.5
 EQUAL = "nodes with equal clocks have equal contents"
 ENDED = "expired keys do not reappear"
 BOUNDED = "buffers and logs are bounded (I7)"
@@ -122,7 +122,7 @@ class Trial:
         self.keys = rng.choice((2, 8, 60))
         self.world = World(rng.getrandbits(64))
         self.tree = rng.random() < TREES  # else the links form a ring, and more
-        self.look_s = LOOK_S if for_s < LONG_S else 4 * LOOK_S
+        self.look_s = POLL_S if for_s < LONG_S else 4 * POLL_S
         self._forget_after_s = NEVER_S
         if self.faults.forget:
             self._forget_after_s = FORGET_AFTER_S[for_s >= LONG_S]
@@ -153,9 +153,9 @@ class Trial:
                 run(self.world, self.seed, self._main)
             except Violation as found:
                 names = " ".join(self.faults.names) or "none"
-                words = f"seed {self.seed}, {self.count} nodes, faults {names}: {found}"
-                self.outcome.violation = words
-                raise Violation(words) from found
+                message = f"seed {self.seed}, {self.count} nodes, faults {names}: {found}"
+                self.outcome.violation = message
+                raise Violation(message) from found
             finally:
                 self.outcome.trace = self.world.trace
                 self.outcome.counts = {name: self.world.counts[name] for name in self.faults.names}
@@ -290,9 +290,9 @@ class Trial:
         strangers = self.admission.differences if self.admission is not None else lambda core: []
         while missing := self.missing(core) or strangers(core):
             if trio.current_time() >= began_s + LIVENESS_S:
-                words = f"core {' '.join(self.outcome.core)} not converged {LIVENESS_S:.0f} s"
-                self.world.violate(f"{words} after the faults ended: {missing}")
-            await trio.sleep(LOOK_S)
+                message = f"core {' '.join(self.outcome.core)} not converged {LIVENESS_S:.0f} s"
+                self.world.violate(f"{message} after the faults ended: {missing}")
+            await trio.sleep(POLL_S)
         self.outcome.converged_s = trio.current_time() - began_s
         self.world.check("no acknowledged write is lost", partial(self.check_whole, core))
 
@@ -391,8 +391,10 @@ class Trial:
                         written = Written(update, slot_of(update.record), 0)
                         is_covered = holder.clock.covers(update.source, update.timestamp)
                         if is_covered and not self.world.history.holds(peer, written):
-                            words = f"two nodes have equal clocks of {name}, but one lacks {update}"
-                            raise Violation(words)
+                            message = (
+                                f"two nodes have equal clocks of {name}, but one lacks {update}"
+                            )
+                            raise Violation(message)
 
     def check_ended(self, machine: Machine) -> None:
         """Check that no key is shown again after it was reported as expired.

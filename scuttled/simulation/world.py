@@ -28,9 +28,9 @@ from scuttled.simulation.network import KeyIssuer, Network
 # --- faults: one switch for each, with the sentence that describes it ---
 
 
-def _fault(words: str) -> bool:
+def _fault(message: str) -> bool:
     """Return a field of Faults, which is off by default."""
-    return field(default=False, metadata={"words": words})
+    return field(default=False, metadata={"description": message})
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +70,10 @@ class Faults:
     def named(cls, names: Iterable[str]) -> "Faults":
         """Return the faults with these names. Raises UsageError if a name is unknown."""
         chosen = set(names)
-        if unknown := sorted(chosen - set(WORDS)):
+        if unknown := sorted(chosen - set(DESCRIPTIONS)):
             raise UsageError(
-                f"no fault '{unknown[0]}'", hint=f"use all, none or some of: {' '.join(WORDS)}"
+                f"no fault '{unknown[0]}'",
+                hint=f"use all, none or some of: {' '.join(DESCRIPTIONS)}",
             )
         return cls(**dict.fromkeys(chosen, True))
 
@@ -83,7 +84,9 @@ class Faults:
         With `newest` false, seeds that are older than the newest faults replay their original runs.
         """
         share = rng.choice((0.15, 0.4, 0.4, 0.8, 0.8, 0.0))
-        drawn = {name: rng.random() < share for name in WORDS if name not in (*LATE, *NEWEST)}
+        drawn = {
+            name: rng.random() < share for name in DESCRIPTIONS if name not in (*LATE, *NEWEST)
+        }
         if not share:
             drawn |= {name: rng.random() < 0.5 for name in sorted(CALM)}
         late = random.Random()  # noqa: S311  (a simulation)
@@ -94,15 +97,15 @@ class Faults:
     @property
     def calm(self) -> bool:
         """True if no fault ends a connection or a daemon."""
-        return not any(getattr(self, name) for name in set(WORDS) - CALM)
+        return not any(getattr(self, name) for name in set(DESCRIPTIONS) - CALM)
 
     @property
     def names(self) -> list[str]:
-        return [name for name in WORDS if getattr(self, name)]
+        return [name for name in DESCRIPTIONS if getattr(self, name)]
 
 
-WORDS = {fault.name: str(fault.metadata["words"]) for fault in fields(Faults)}
-ALL = Faults(**dict.fromkeys(WORDS, True))
+DESCRIPTIONS = {fault.name: str(fault.metadata["description"]) for fault in fields(Faults)}
+ALL = Faults(**dict.fromkeys(DESCRIPTIONS, True))
 # Faults that were added later. They are drawn separately, so that older seeds still draw the same.
 LATE = ("years", "keys")
 NEWEST = ("boots", "back")
@@ -159,8 +162,8 @@ class World:
         This does not raise, because the caller may be deep inside a daemon.
         """
         if self.violation is None:
-            words = str(found)
-            self.violation = Violation(f"at {trio.current_time():.3f} s: {words}")
+            text = str(found)
+            self.violation = Violation(f"at {trio.current_time():.3f} s: {text}")
             self.over.cancel()
 
     def check(self, what: str, look: Callable[[], object]) -> None:

@@ -17,7 +17,7 @@ from scuttled.replica.storage_cursor import Marks
 from scuttled.replica.update import Source
 from scuttled.storage.errors import Damaged, check_intact, disk_errors
 from scuttled.storage.log_tables import KnownSources, LogTables
-from scuttled.storage.schema import bring_up, meta_crc, model_crc, time_crc
+from scuttled.storage.schema import meta_crc, migrate, model_crc, time_crc
 
 CACHE_KIB = 2048
 # A start deletes sources that no model contains any more, if there are at least this many.
@@ -102,7 +102,7 @@ class Database:
         db.execute("PRAGMA wal_autocheckpoint = 0")
         db.execute("PRAGMA secure_delete = fast")  # do not write pages when they become free
         db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-        return bring_up(db, self.path)
+        return migrate(db, self.path)
 
     # --- loading ---
 
@@ -205,7 +205,7 @@ class Database:
                     self._note({MARKS + model.name: " ".join(map(str, model.marks))})
             self._note(meta)
         try:
-            self.look_at_files()
+            self.check_files()
         except BaseException:
             self._in_doubt = True  # the transaction is complete, but the caller writes it again
             raise
@@ -318,7 +318,7 @@ class Database:
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         if self._in_doubt:
-            self._look_again()
+            self._reread()
         self._in_doubt = True
         self.db.execute("BEGIN IMMEDIATE")
         try:
@@ -330,7 +330,7 @@ class Database:
             raise
         self._in_doubt = False
 
-    def _look_again(self) -> None:
+    def _reread(self) -> None:
         """Read from the database what it holds. No other program writes to it."""
         sources = self.db.execute("SELECT source, id FROM sources ORDER BY id")
         self._source_ids = {Source(source): i for source, i in sources}
@@ -341,11 +341,11 @@ class Database:
             ).fetchall()
         }
         for held in self._models.values():
-            held.log.look_again()
+            held.log.reread()
 
     # --- files and checkpoints ---
 
-    def look_at_files(self) -> None:
+    def check_files(self) -> None:
         """Update the sizes. Raise Damaged if the files were removed or replaced.
 
         What is written to them would be lost when this process ends.
@@ -375,7 +375,7 @@ class Database:
         """Copy the write-ahead log into the database, and truncate it."""
         with disk_errors(self.path, "can't checkpoint"):
             self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-            self.look_at_files()
+            self.check_files()
 
     def close(self, meta: Meta) -> None:
         """Save `meta`, make a checkpoint, and close the database."""

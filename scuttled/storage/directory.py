@@ -268,11 +268,11 @@ def _lock(directory: Path) -> tuple[int, int]:
             if not _is_free(lock):
                 raise _in_use(directory, os.pread(lock, _PID_WIDTH, 0).decode("ascii", "replace"))
         except OSError as error:
-            words = f"can't use the state directory {directory}: {_why_not(directory, error)}"
+            message = f"can't use the state directory {directory}: {_why_not(directory, error)}"
             hint = "use another one with --data DIR, or keep the state in memory with --memory"
             if error.errno == EROFS:  # for a service, ProtectSystem= makes it so
                 hint = f"in a systemd unit, add ReadWritePaths={directory}; otherwise {hint}"
-            raise CantCreate(words, hint=hint) from error
+            raise CantCreate(message, hint=hint) from error
         opened.pop_all()
     return place, lock
 
@@ -290,7 +290,7 @@ def of_others(directory: Path, uid: int) -> list[str]:
     return found
 
 
-def way_back(directory: Path) -> str:
+def restore_hint(directory: Path) -> str:
     """Return the command that helps if files of another user prevent the use of the directory.
 
     This usually happens after a daemon was run with sudo. Returns "" if that is not the reason.

@@ -25,7 +25,7 @@ _DISK_FAILS = {
     sqlite3.SQLITE_NOLFS,
     sqlite3.SQLITE_AUTH,
 }
-_OUR_MISTAKES = (sqlite3.ProgrammingError, sqlite3.InterfaceError)
+_BUGS = (sqlite3.ProgrammingError, sqlite3.InterfaceError)
 
 
 class DiskError(StorageError):
@@ -81,7 +81,7 @@ def disk_errors(path: Path, attempt: str) -> Iterator[None]:
         if code == sqlite3.SQLITE_FULL:
             raise Full(path, attempt) from error
         if code == sqlite3.SQLITE_BUSY:
-            way_out = f"end the program that has locked it: sudo fuser -v {quote(str(path))}"
-            raise Locked(attempt, path, str(error), way_out) from error
-        is_intact = code in _DISK_FAILS or isinstance(error, _OUR_MISTAKES)
+            hint = f"end the program that has locked it: sudo fuser -v {quote(str(path))}"
+            raise Locked(attempt, path, str(error), hint) from error
+        is_intact = code in _DISK_FAILS or isinstance(error, _BUGS)
         raise (DiskError if is_intact else Damaged)(attempt, path, str(error)) from error

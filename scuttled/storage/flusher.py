@@ -1,8 +1,8 @@
 """Saves a running node, and keeps the daemon running if the disk fails.
 
 Updates go to the journal at the end of the turn of the event loop in which they came. About once a
-second, the database gets everything that has changed. What the journal can't take, because of its
-meaning or because the disk fails, goes straight to the database. If that fails as well, waiting
+second, the database gets everything that has changed. A RESET, a clock that lost an entry, and
+updates that the journal failed to write go straight to the database. If that fails as well, waiting
 callers get an error, further writes by users are refused, and it is repeated until it succeeds.
 
 Updates from peers are kept in memory meanwhile. They are forwarded once a mark on disk says that
@@ -24,7 +24,7 @@ from scuttled.node.node import Node
 from scuttled.replica.checkpoint import Batch
 from scuttled.replica.update import NodeId
 from scuttled.runtime.histogram import Histogram
-from scuttled.runtime.wakeup import PromptWakeup, Wakeup, next_beat
+from scuttled.runtime.wakeup import PromptWakeup, Wakeup, next_period
 from scuttled.storage.directory import Directory
 from scuttled.storage.errors import DiskError, Full, Locked
 from scuttled.storage.storage import Damaged, Identity, Storage, another_life
@@ -34,7 +34,8 @@ logger = logging.getLogger(__name__)
 PATIENCE_S = 0.002  # how long the event loop waits for the journal; once if the disk stands still
 JOURNAL_MAX = 256 << 20  # bytes; writes are rejected if the database stays locked for that long
 RETRY_S = (0.1, 1.0)  # pause after a failed write, doubled each time
-ANEW_S = 10.0  # minimum time between two new databases: the same cause may damage the next one
+# Minimum time between two new databases: the same cause may damage the next one.
+REPLACE_INTERVAL_S = 10.0
 
 
 class SmallFiles:
@@ -48,7 +49,7 @@ class SmallFiles:
         self.directory = directory
         self._environment = environment
         self._due: dict[str, tuple[Callable[[], str], Future[None]]] = {}  # by name
-        self._bell = Wakeup()
+        self._wakeup = Wakeup()
         self._has_ended = False
 
     def save(self, name: str, content: Callable[[], str]) -> Future[None]:
@@ -59,7 +60,7 @@ class SmallFiles:
         """
         if name not in self._due:
             self._due[name] = (content, Future())
-            self._bell.ring()
+            self._wakeup.ring()
         _, saving = self._due[name]
         if self._has_ended:
             del self._due[name]
@@ -70,7 +71,7 @@ class SmallFiles:
         """Replace files when that is due. What is due when this is cancelled is still saved."""
         try:
             while True:
-                await self._bell.wait()
+                await self._wakeup.wait()
                 while self._due:
                     name = next(iter(self._due))
                     content, saving = self._due.pop(name)
@@ -99,7 +100,7 @@ class Flusher:
         self.checkpoints = Histogram()  # durations of transactions of the database
         self._journal_due = PromptWakeup(environment.turn, self._write_journal)
         self._worker = environment.worker(self._journal_due.ringer())
-        # What the worker is writing to the journal, and when it began.
+        # The batch that the worker is writing to the journal, and when it began.
         self._batch: Batch | None = None
         self._began_s = 0.0
         self._patience_s = 0.0
@@ -108,10 +109,10 @@ class Flusher:
         # True after an error of the journal, until the database was written.
         self._journal_fails = False
         self._database_due = Wakeup()  # rung if the database has to be written at once
-        self._disk_room = self._measure_room()  # what users may add
+        self._disk_space = self._measure_space()  # what users may add
         self._journal_bytes = storage.journal.bytes  # when that was measured
         self._backoff = Backoff(*RETRY_S)
-        self._anew_at_s = -ANEW_S
+        self._replaced_at_s = -REPLACE_INTERVAL_S
         self.durability.storage.add(self._journal_due.ring)
         self._journal_due.ring()  # what `begin` wrote
         if storage.marked:  # the disk was full when the daemon started
@@ -160,8 +161,8 @@ class Flusher:
         else:
             self._batch = None
             self.writes.note(self.environment.turn.clock() - self._began_s)
-            self._note_room()
-            if not self.storage.has_plenty:  # the database may need the space of the journal
+            self._note_space()
+            if not self.storage.has_spare_space:  # the database may need the space of the journal
                 self._database_due.ring()
             self.durability.note_in_journal(batch)
         return True
@@ -171,17 +172,17 @@ class Flusher:
         if self.storage.journal.file == self._file:
             self._file += 1
 
-    def _note_room(self) -> None:
+    def _note_space(self) -> None:
         """Limit what users may add to the space that the disk has."""
         grown = max(self.storage.journal.bytes - self._journal_bytes, 0)
-        self.node.capacity.disk_room = max(self._disk_room - grown, 0)
+        self.node.capacity.disk_space = max(self._disk_space - grown, 0)
 
     # --- the database ---
 
     async def keep_writing_database(self) -> None:
         """Write the database once a second, or at once if that is necessary."""
         while True:
-            with trio.CancelScope(deadline=next_beat()):
+            with trio.CancelScope(deadline=next_period()):
                 await self._database_due.wait()
             if self.node.duplicate_id:
                 await self._take_another_id()
@@ -204,14 +205,14 @@ class Flusher:
                 await self._fails(error)
             return
         self._journal_bytes = self.storage.journal.bytes
-        self._disk_room = room
-        self._note_room()
+        self._disk_space = room
+        self._note_space()
         self.durability.note_delay("")
         if batch is not None:
             self.durability.note_in_database(batch)
             if self.durability.failing:
-                words = "the disk accepts writes again after %d failures"
-                logger.info(words, self._backoff.failures)
+                message = "the disk accepts writes again after %d failures"
+                logger.info(message, self._backoff.failures)
                 self.durability.fails("")
                 self._backoff.reset()
             self._journal_fails = False
@@ -222,18 +223,18 @@ class Flusher:
         """Write the database, in a thread. Returns how many bytes users may add."""
         began_s = self.environment.turn.clock()
         if batch is None:
-            self.storage.look_at_files()
+            self.storage.check_files()
         else:
             self.storage.write(batch, file)
             self.checkpoints.note(self.environment.turn.clock() - began_s)
-        return self._measure_room()
+        return self._measure_space()
 
-    def _measure_room(self) -> int:
+    def _measure_space(self) -> int:
         try:
-            room = self.storage.look_for_room()
+            room = self.storage.measure_space()
             if self.storage.wants_shrinking:
                 self.storage.shrink()
-                room = self.storage.look_for_room()
+                room = self.storage.measure_space()
         except Damaged:
             raise
         except StorageError:
@@ -306,7 +307,7 @@ class Flusher:
             node.duplicate_id = ""  # the next handshake reports it again
         else:
             use_key()
-            node.live_elsewhere(node_id, self.now().wall_ms)
+            node.change_id(node_id, self.now().wall_ms)
 
     def _save_another_id(self) -> tuple[NodeId, Callable[[], None]]:
         author = self.node.author
@@ -321,7 +322,7 @@ class Flusher:
         """Replace the damaged database, and save everything to the new one."""
         author = self.node.author
         now = self.now()
-        if now.mono_s - self._anew_at_s < ANEW_S:
+        if now.mono_s - self._replaced_at_s < REPLACE_INTERVAL_S:
             await self._fails(found)
             return
         life = another_life(author.life, self.rng.getrandbits)
@@ -333,7 +334,7 @@ class Flusher:
         except StorageError as error:
             await self._fails(error)
             return
-        self._anew_at_s = now.mono_s
+        self._replaced_at_s = now.mono_s
         self.node.note_lost_storage(life, now.wall_ms)
         logger.error(
             "%s; saving all data from memory again, and continuing as life %d",

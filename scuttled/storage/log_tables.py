@@ -202,7 +202,7 @@ class LogTables:
         }
         return _without(holes, updates)
 
-    def look_again(self) -> None:
+    def reread(self) -> None:
         """Read from the database what is there."""
         places = self._places(0)
         self._blocks = {
@@ -232,7 +232,7 @@ class LogTables:
         self._is_repeated = start < self._end
         if self._is_repeated:
             self._delete_from(start)
-            self.look_again()
+            self.reread()
         self._free(freed, ids)
         for updates in came:
             self._add(updates, ids)

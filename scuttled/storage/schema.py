@@ -99,7 +99,7 @@ def meta_crc(key: str, value: object) -> int:
 # --- migration ---
 
 
-def bring_up(db: sqlite3.Connection, path: Path) -> bool:
+def migrate(db: sqlite3.Connection, path: Path) -> bool:
     """Create the tables if there are none, or migrate them. Returns whether they were created.
 
     Each step is one transaction. Raises StorageError if the schema is newer than this version.

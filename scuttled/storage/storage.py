@@ -49,7 +49,7 @@ from scuttled.storage.journal import (
 CHECKPOINT_BYTES = 16 << 20  # size of the write-ahead log that triggers a checkpoint
 COPIES = 3.5  # space that an update needs: in the journal, in the log, in the database, for indexes
 PAGED = 1.5  # that in the database
-PLENTY = 64  # free space, in reserves, from which on the disk counts as far from full
+SPARE_RESERVES = 64  # free space, in reserves, from which on the disk counts as far from full
 RANDOM_LIFE = 1 << 31  # random lives start here; smaller ones were counted up from 1
 _LIFE_BITS = 30  # leaves 2**30 numbers to count up from the largest random life
 
@@ -103,7 +103,7 @@ class Storage:
                 self.set_aside(found, now_ms)
             if self._db is not None and self._db.is_new:
                 set_journal_aside(directory)  # it belongs to a database that is gone
-            # What the journal adds to the database. `load` returns it with the rest.
+            # The frames that the journal adds to the database. `load` returns both.
             self._found = self._read_journal()
             self.next_file = self._found.next_file  # number for the next journal file
             self.journal = Journal(directory, self._found.next_frame, sync=sync == "full")
@@ -350,7 +350,7 @@ class Storage:
         self._put(partial(self._write, batch, file), batch.bytes, frees=batch.freed > 0)
         with suppress(StorageError):  # a start ignores them, and the next call tries again
             self.journal.delete_before(file)
-        if self._database.wal_bytes > CHECKPOINT_BYTES or not self.has_plenty:
+        if self._database.wal_bytes > CHECKPOINT_BYTES or not self.has_spare_space:
             self._try_to_empty_log()
 
     def _put(self, save: Callable[[], None], size: int = 0, *, frees: bool = False) -> None:
@@ -416,12 +416,12 @@ class Storage:
 
     # --- keeping ---
 
-    def look_at_files(self) -> None:
+    def check_files(self) -> None:
         """Raise Damaged if the database file was removed or replaced."""
         self.directory.measure()
-        self._database.look_at_files()
+        self._database.check_files()
 
-    def look_for_room(self) -> int:
+    def measure_space(self) -> int:
         """Return how many bytes users may add in one transaction; 0 if the disk is nearly full.
 
         The remaining space is for deletions and for updates from peers. Also determines whether the
@@ -432,7 +432,7 @@ class Storage:
         free = directory.free_bytes
         least = directory.reserve_bytes
         self.wants_shrinking = False
-        if self.has_plenty:
+        if self.has_spare_space:
             return int(free / COPIES)
         if not directory.reserve():
             return 0
@@ -452,9 +452,9 @@ class Storage:
             self._try_to_empty_log()
 
     @property
-    def has_plenty(self) -> bool:
+    def has_spare_space(self) -> bool:
         """True if the disk is far from full."""
-        return self.directory.free_bytes > PLENTY * self.directory.reserve_bytes
+        return self.directory.free_bytes > SPARE_RESERVES * self.directory.reserve_bytes
 
     def empty_log(self) -> None:
         """Copy the rest of the write-ahead log, and truncate it. Must not run during a write.

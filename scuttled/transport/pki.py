@@ -182,8 +182,8 @@ def _read(setting: str, path: str, parse: Callable[[bytes, str], T]) -> T:
             hint = "scuttled cert issue NAME, to create one with your own CA"
         elif isinstance(error, PermissionError):
             hint = f"sudo chown {account(os.geteuid())} {quote(path)}"
-        words = f"tls.{setting}: can't read {path}: {error.strerror}"
-        raise ConfigError(words, hint=hint) from error
+        message = f"tls.{setting}: can't read {path}: {error.strerror}"
+        raise ConfigError(message, hint=hint) from error
     if len(text) > FILE_BYTES_MAX:
         raise ConfigError(f"tls.{setting}: {path} is larger than {FILE_BYTES_MAX >> 20} MiB")
     if setting == "key" and mode & stat.S_IROTH:

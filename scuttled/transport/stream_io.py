@@ -25,7 +25,7 @@ from scuttled.transport.tls import TlsTransport, transport_of
 RECEIVE_BYTES = 1 << 16  # at a time, as trio does
 AT_ONCE_BYTES = 4096  # larger messages are sent by trio, which lets other tasks run
 TIMER_S = 0.001  # the shortest wait of a timer, so that none can cause a busy loop
-PARTING_S = 1.0  # for the last messages of a link
+CLOSING_S = 1.0  # for the last messages of a link
 
 
 class StreamReader:
@@ -268,7 +268,7 @@ class LinkTimer:
     async def keep(self, scope: trio.CancelScope) -> None:
         """Call the timers until the link has ended.
 
-        Then `scope` is cancelled after PARTING_S, which leaves time for the last messages.
+        Then `scope` is cancelled after CLOSING_S, which leaves time for the last messages.
         """
         while self._timed.ended is None:
             with trio.CancelScope(deadline=self._deadline()) as self._wait:
@@ -278,4 +278,4 @@ class LinkTimer:
                     self._timed.tick(self._now())
                     self._wakeup.ring()
         self._wakeup.ring()
-        scope.deadline = trio.current_time() + PARTING_S
+        scope.deadline = trio.current_time() + CLOSING_S

@@ -44,7 +44,7 @@ KEEP_ALIVE_COUNT = 3
 SEGMENT_BYTES = 1220
 
 # Listening here accepts IPv6 and IPv4.
-EVERYWHERE = "::"
+WILDCARD_HOST = "::"
 # Threads that wait for the resolver. They are limited separately from those that write to disk.
 LOOK_UPS_MAX = 32
 
@@ -66,7 +66,7 @@ async def open_listeners(text: str) -> list[trio.SocketListener]:
                 raise
             return [trio.SocketListener(sock)]
         listeners += await trio.open_tcp_listeners(address.port, host=address.host, backlog=BACKLOG)
-        if address.host == EVERYWHERE:  # that is IPv6: listen at the same port by IPv4, too
+        if address.host == WILDCARD_HOST:  # that is IPv6: listen at the same port by IPv4, too
             port = listeners[0].socket.getsockname()[1]
             try:
                 also = await trio.open_tcp_listeners(port, host="0.0.0.0", backlog=BACKLOG)  # noqa: S104
@@ -85,8 +85,8 @@ async def open_listeners(text: str) -> list[trio.SocketListener]:
         elif error.errno == errno.EADDRNOTAVAIL:  # it may belong to a NAT in front of this machine
             mine = ", ".join(own_addresses()) or "(none)"
             hint = f"--listen 0.0.0.0 --advertise ADDR; this machine has the addresses {mine}"
-        words = f"can't listen on {text}: {error.strerror or error}"
-        raise CantCreate(words, hint=hint) from error
+        message = f"can't listen on {text}: {error.strerror or error}"
+        raise CantCreate(message, hint=hint) from error
     return listeners
 
 
@@ -269,7 +269,7 @@ def socket_address(sock: socket.socket | trio.socket.SocketType) -> str:
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 5.0  # between checks whether the socket still exists
+POLL_S = 5.0  # between checks whether the socket still exists
 
 _CREDENTIALS = struct.Struct("3i")  # struct ucred: pid, uid, gid
 _UNKNOWN = (-1, 65534)
@@ -311,7 +311,7 @@ class ControlListener(trio.abc.Listener[trio.SocketStream]):
 
     async def accept(self) -> trio.SocketStream:
         while True:
-            with trio.move_on_after(LOOK_S):
+            with trio.move_on_after(POLL_S):
                 return await self._listener.accept()
             if self._is_there():
                 continue

@@ -158,7 +158,7 @@ class TlsTransport(trio.abc.Stream):
         self._left: int | None = HANDSHAKE_BYTES_MAX
         self.speaks_tls = True  # False if the peer has begun with anything else
         self._is_sending = False
-        self._has_spoken = False  # trio has sent data of ours since the handshake
+        self._has_sent = False  # trio has sent data of ours since the handshake
         # Encrypted bytes that the kernel did not take yet. They are sent first.
         self.rest = b""
 
@@ -204,11 +204,11 @@ class TlsTransport(trio.abc.Stream):
         # If this fails or is cancelled, the stream is unusable, and `_is_sending` stays True.
         await self.stream.send_all(data)
         self._is_sending = False
-        self._has_spoken = self._left is None
+        self._has_sent = self._left is None
 
     def can_encrypt(self) -> bool:
         """Return whether `encrypt` would keep the order of records."""
-        return self._has_spoken and not self._is_sending and not self.rest
+        return self._has_sent and not self._is_sending and not self.rest
 
     def encrypt(self, data: bytes) -> bytes:
         """Encrypt `data` and return the bytes to send. Not allowed during the handshake."""
@@ -381,8 +381,8 @@ class Credentials:
                         raise RemoteProtocolError("the other end does not speak TLS") from error
                     raise self._refusal(cause) from error
                 if below.is_exceeded:
-                    words = f"TLS handshake not complete after {HANDSHAKE_BYTES_MAX} bytes"
-                    raise RemoteProtocolError(words) from error
+                    message = f"TLS handshake not complete after {HANDSHAKE_BYTES_MAX} bytes"
+                    raise RemoteProtocolError(message) from error
                 raise
             below.open()
             if secured.selected_alpn_protocol() != ALPN:
@@ -410,22 +410,22 @@ class Credentials:
 
     def _refusal(self, error: ssl.SSLError) -> RemoteProtocolError:
         """Return an error that describes why a handshake failed, and what to do."""
-        if words := self.certificate_refused(error):
-            return RemoteProtocolError(words, hint=CERTIFICATE_HINT)
+        if message := self.certificate_refused(error):
+            return RemoteProtocolError(message, hint=CERTIFICATE_HINT)
         if not isinstance(error, ssl.SSLCertVerificationError):
             return RemoteProtocolError(f"TLS handshake failed: {openssl_reason(error)}")
-        words = "the peer's certificate is invalid"
+        message = "the peer's certificate is invalid"
         if error.verify_code not in _FOREIGN:
             why = _FAULTS.get(error.verify_code, error.verify_message)
-            return RemoteProtocolError(f"{words}: {why}", hint=CERTIFICATE_HINT)
+            return RemoteProtocolError(f"{message}: {why}", hint=CERTIFICATE_HINT)
         if self.pki is None:
             return RemoteProtocolError(
-                f"{words}: it was issued by a CA, but tls.ca is not set here",
+                f"{message}: it was issued by a CA, but tls.ca is not set here",
                 hint="set tls.ca to the certificate of that CA",
             )
         names = ", ".join(f"'{each.subject}'" for each in self.pki.ca)
         return RemoteProtocolError(
-            f"{words}: it was not issued by a CA in tls.ca ({names})",
+            f"{message}: it was not issued by a CA in tls.ca ({names})",
             hint="issue one for the peer with that CA, or add the peer's CA to tls.ca",
         )
 

@@ -281,7 +281,7 @@ class Trust(Gate):
     # --- what is known of keys ---
 
     @property
-    def stands_alone(self) -> bool:
+    def is_standalone(self) -> bool:
         """Whether this node has neither admitted another node nor joined one."""
         return len(self.known) == 1
 
@@ -348,8 +348,8 @@ class Trust(Gate):
     def _check_not_expelled(self, key: bytes, name: str) -> None:
         if key in self._expelled:
             by = next(s for s in self.about(key) if s.kind == "expel")
-            words = f"{name} was expelled from this cluster by {self.name_of(by.signer)}"
-            raise Refusal(Code.EXPELLED, words)
+            message = f"{name} was expelled from this cluster by {self.name_of(by.signer)}"
+            raise Refusal(Code.EXPELLED, message)
 
     def prove(self, certificate: bytes) -> Proof:
         return Proof(self.key, self.keyring.signer.sign(_CERTIFICATE + certificate))

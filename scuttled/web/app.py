@@ -172,8 +172,8 @@ def _value(request: Request) -> tuple[str, bytes]:
         raise HttpError(415, f"invalid content type {content_type!r:.60}, {expected}")
     encoding = request.headers.get("content-encoding", "identity").strip().lower()
     if encoding != "identity":
-        words = f"content encoding {encoding!r:.60} is not supported"
-        raise HttpError(415, words, **{"accept-encoding": "identity"})
+        message = f"content encoding {encoding!r:.60} is not supported"
+        raise HttpError(415, message, **{"accept-encoding": "identity"})
     if "content-range" in request.headers:
         raise HttpError(400, "partial writes are not supported: send the whole value")
     charset = re.search(r"""(?i)\bcharset\s*=\s*["']?([^"';\s]+)""", parameters)

@@ -88,8 +88,8 @@ def rejection(
     return None
 
 
-def _refusal(status: int, words: str, hint: str = "") -> Answer:
-    return error_answer(status, words, hint, code=NOPERM)
+def _refusal(status: int, message: str, hint: str = "") -> Answer:
+    return error_answer(status, message, hint, code=NOPERM)
 
 
 def host_of(text: str) -> str:

@@ -118,9 +118,9 @@ class Answer:
 class HttpError(Exception):
     """An error that only exists in HTTP."""
 
-    def __init__(self, status: int, words: str, **headers: str) -> None:
-        super().__init__(words)
-        self.answer = error_answer(status, words, "GET /openapi.json lists all paths")
+    def __init__(self, status: int, message: str, **headers: str) -> None:
+        super().__init__(message)
+        self.answer = error_answer(status, message, "GET /openapi.json lists all paths")
         self.answer.headers.update(headers)
 
 
@@ -138,9 +138,9 @@ def text_answer(text: str, status: int = 200) -> Answer:
     return Answer(text.encode(), "text/plain; charset=utf-8", status)
 
 
-def error_answer(status: int, words: str, hint: str = "", code: int = errors.USAGE) -> Answer:
+def error_answer(status: int, message: str, hint: str = "", code: int = errors.USAGE) -> Answer:
     """Return an error as the answer. `code` is the exit code that a command would have."""
-    return json_answer({"error": {"code": code, "message": words, "hint": hint}}, status)
+    return json_answer({"error": {"code": code, "message": message, "hint": hint}}, status)
 
 
 def answer_to(error: ScuttledError, no: int = 404) -> Answer:

@@ -27,7 +27,7 @@ from scuttled.runtime.histogram import BOUNDS_S, Histogram
 from scuttled.runtime.threads import beside
 from scuttled.web.messages import Answer, Request
 
-PAUSE_LOOK_S = 0.05  # interval between measurements of the event loop
+PAUSE_SAMPLE_S = 0.05  # interval between measurements of the event loop
 
 Facts = Mapping[str, Any]
 Samples = Mapping[Any, float]  # by the values of the labels, as a tuple
@@ -78,7 +78,7 @@ class Metrics:
     async def keep_measuring(self) -> None:
         """Measure until cancelled."""
         while True:
-            due_s = trio.current_time() + PAUSE_LOOK_S
+            due_s = trio.current_time() + PAUSE_SAMPLE_S
             await trio.sleep_until(due_s)
             self._pauses.note(trio.current_time() - due_s)
 
@@ -97,9 +97,9 @@ def _exposition(status: Facts, timings: Sequence[Facts]) -> bytes:
     return generate_latest(SimpleNamespace(collect=lambda: found))
 
 
-def _family(kind: Any, name: str, words: str, labels: Sequence[str], values: Samples) -> Metric:
+def _family(kind: Any, name: str, message: str, labels: Sequence[str], values: Samples) -> Metric:
     """Return a metric with a value for each combination of labels."""
-    metric: Any = kind(f"scuttled_{name}", words, labels=labels)
+    metric: Any = kind(f"scuttled_{name}", message, labels=labels)
     for which, value in values.items():
         metric.add_metric(which, value)
     found: Metric = metric
@@ -112,48 +112,48 @@ def _metrics(status: Facts) -> Iterator[Metric]:
     about = ("node", "name", "cluster", "version")
     facts = [status[label] for label in about]
     yield gauge("info", "This node; always 1.", about, {tuple(map(str, facts)): 1})
-    for name, words, figure in _COUNTERS:
-        yield counter(name, words, (), {(): status[figure]})
-    for name, words, figure in _GAUGES:
-        yield gauge(name, words, (), {(): status[figure]})
+    for name, message, figure in _COUNTERS:
+        yield counter(name, message, (), {(): status[figure]})
+    for name, message, figure in _GAUGES:
+        yield gauge(name, message, (), {(): status[figure]})
     accepted = {(data_type,): count for data_type, count in status["accepted"].items()}
-    words = "Updates accepted by models, local and remote."
-    yield counter("updates_accepted", words, ["type"], accepted)
+    message = "Updates accepted by models, local and remote."
+    yield counter("updates_accepted", message, ["type"], accepted)
     refused = {(why,): n for why, n in {"future": status["future"], **status["doubted"]}.items()}
-    words = "Updates of peers that were rejected: from the future, or not verified."
-    yield counter("updates_refused", words, ["reason"], refused)
-    words = "Largest difference between the clocks of this node and a linked peer."
-    yield gauge("clock_skew_seconds", words, (), {(): status["skew_ms"] / 1000})
+    message = "Updates of peers that were rejected: from the future, or not verified."
+    yield counter("updates_refused", message, ["reason"], refused)
+    message = "Largest difference between the clocks of this node and a linked peer."
+    yield gauge("clock_skew_seconds", message, (), {(): status["skew_ms"] / 1000})
     problems = Counter((found["code"],) for found in status["diagnoses"])
-    words = "Problems that need attention; scuttled status describes them."
-    yield gauge("problems", words, (), {(): problems.total()})
-    yield gauge("problems_by_code", words, ["code"], problems)
+    message = "Problems that need attention; scuttled status describes them."
+    yield gauge("problems", message, (), {(): problems.total()})
+    yield gauge("problems_by_code", message, ["code"], problems)
     held = status["held"]
-    words = "Approximate memory of keys on this node."
-    yield gauge("held_bytes", words, (), {(): held["bytes"]})
-    words = "Approximate memory of keys above which writes are rejected."
-    yield gauge("held_bytes_max", words, (), {(): held["most"]})
+    message = "Approximate memory of keys on this node."
+    yield gauge("held_bytes", message, (), {(): held["bytes"]})
+    message = "Approximate memory of keys above which writes are rejected."
+    yield gauge("held_bytes_max", message, (), {(): held["most"]})
     storage = status["storage"]
     yield gauge("storage_size_bytes", "Size of the database.", (), {(): storage["bytes"]})
-    words = "Updates not yet on disk."
-    yield gauge("storage_unsaved_updates", words, (), {(): storage["unsaved"]})
-    words = "1 while writes to disk fail."
-    yield gauge("storage_failing", words, (), {(): bool(storage["failing"])})
-    for name, words, figure in _OF_A_MODEL:
+    message = "Updates not yet on disk."
+    yield gauge("storage_unsaved_updates", message, (), {(): storage["unsaved"]})
+    message = "1 while writes to disk fail."
+    yield gauge("storage_failing", message, (), {(): bool(storage["failing"])})
+    for name, message, figure in _OF_A_MODEL:
         sizes = {(row["name"], row["type"]): row[figure] for row in status["models"]}
-        yield gauge(name, words, ("model", "type"), sizes)
+        yield gauge(name, message, ("model", "type"), sizes)
     # Linked peers only. Others are counted in `peers_expected`.
     linked = {row["node"]: row for row in status["links"] if row["state"] == "up"}
-    for name, words, figure, unit in _OF_A_PEER:
+    for name, message, figure, unit in _OF_A_PEER:
         known = [row for row in linked.values() if row[figure] is not None]
         values = {(row["name"], row["node"]): row[figure] / unit for row in known}
-        yield gauge(name, words, ("peer", "peer_node"), values)
+        yield gauge(name, message, ("peer", "peer_node"), values)
 
 
 def _histograms(timings: Sequence[Facts]) -> Iterator[Metric]:
-    for kind, (name, words) in _TIMINGS.items():
+    for kind, (name, message) in _TIMINGS.items():
         labels = ("operation",) if kind == "control" else ()
-        metric = HistogramMetricFamily(f"scuttled_{name}", words, labels=labels)
+        metric = HistogramMetricFamily(f"scuttled_{name}", message, labels=labels)
         for row in timings:
             if row["name"] == kind:
                 # Prometheus expects cumulative counts.

@@ -83,8 +83,8 @@ class HttpConnection:
         if not isinstance(event, h11.Request):
             return None
         if event.http_version not in (b"1.0", b"1.1"):
-            words = "unsupported HTTP version: use HTTP/1.1"
-            raise h11.RemoteProtocolError(words, error_status_hint=505)
+            message = "unsupported HTTP version: use HTTP/1.1"
+            raise h11.RemoteProtocolError(message, error_status_hint=505)
         self._has_rest = True
         self._is_head = event.method == b"HEAD"
         method = event.method.decode("ascii").upper()  # `curl -X put` works, too
@@ -100,8 +100,8 @@ class HttpConnection:
             while isinstance(event := await self._next_event(), h11.Data):
                 data += event.data
                 if len(data) > bytes_max:
-                    words = f"request body too large (allowed: at most {bytes_max:,} bytes)"
-                    raise DataError(words)
+                    message = f"request body too large (allowed: at most {bytes_max:,} bytes)"
+                    raise DataError(message)
             self._has_rest = False
             return bytes(data)
         raise TimedOut(f"timed out after {BODY_S:.0f} s waiting for the request body")
@@ -194,7 +194,7 @@ class InnerClient(Client):
 # --- the server ---
 
 
-# What accepts a connection, and where.
+# A function that serves a connection, and its listeners.
 Service = tuple[Callable[[trio.abc.Stream], Awaitable[None]], list[trio.abc.Listener[Any]]]
 
 
@@ -261,8 +261,8 @@ class HttpServer:
         """Serve one connection and close it at the end. Raises nothing except Cancelled."""
         assert isinstance(stream, trio.SocketStream)
         if self._open >= CONNECTIONS_MAX:
-            words = "HTTP connection from %s closed: too many are open (%d)"
-            logger.warning(words, remote_name(stream), CONNECTIONS_MAX, extra=FROM_STRANGERS)
+            message = "HTTP connection from %s closed: too many are open (%d)"
+            logger.warning(message, remote_name(stream), CONNECTIONS_MAX, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
         keep_alive(stream)

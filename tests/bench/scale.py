@@ -21,7 +21,7 @@ SETTLE_S = 20.0  # for links to be found
 SETTLING = 30  # writes, by which it is found out which links bring news
 IDLE_S = 60.0  # as long as it takes until each node has looked for parted halves once
 WRITES = 10
-PARTED_S = 120.0
+REMOVED_CLOSING_S = 120.0
 REST_S = 60.0  # in which a node that came back is not taken for down again
 JOINING = 100
 KILLED = 0.3
@@ -80,7 +80,7 @@ def partition(fleet, nodes):
     ways = [way for daemon in half for way in fleet.ways(daemon, *other)]
     for way in ways:
         way.block()
-    time.sleep(PARTED_S)
+    time.sleep(REMOVED_CLOSING_S)
     for side in (half, other):
         write(side, side[0])
     for way in ways:

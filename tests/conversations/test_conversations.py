@@ -372,10 +372,10 @@ def a_query():
     one = talk.nodes[0]
     times = default(one).clock.copy_times()
     held = Inquiry(one.queries, cut={"default": times})
-    held.pursue(NOW, [node_id(2)])
+    held.advance(NOW, [node_id(2)])
     talk.talk()
     far = Inquiry(one.queries, digests={"default": b"another!"})
-    far.pursue(NOW, [node_id(2)])
+    far.advance(NOW, [node_id(2)])
     talk.then("n2 has that on disk. Then it is asked for its clocks, as far as they are others.")
     return talk
 
@@ -447,8 +447,8 @@ class Conversation:
         save(self.nodes[end])
         self.line.draw(end, self.now)
         self.line.links[end].next_timer(self.now)
-        data = self.line.under_way[end]
-        self.line.under_way[end] = b""
+        data = self.line.in_flight[end]
+        self.line.in_flight[end] = b""
         if data:
             self._hear(end, data)
         return bool(data)

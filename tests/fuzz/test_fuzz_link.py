@@ -130,7 +130,7 @@ def meanwhile(node, choice, now, disk):
             save(node, disk)
         case 1:
             node.expire(now.wall_ms)
-            node.tend(now)
+            node.maintain(now)
         case 2:
             write(node, f"k{now.wall_ms % 3}", now.wall_ms)
         case 3:
@@ -208,7 +208,7 @@ def check_meeting(node, now):
     for _ in range(MEETINGS_MAX):
         line = Line(third, node, now)
         for side in (third, node):
-            side.tend(now)
+            side.maintain(now)
         line.settle(now)
         if all(link.ended is None for link in line.links):
             break
@@ -276,13 +276,13 @@ class FlightTarget(Target):
             if what % 7:  # otherwise this end sends nothing
                 save(line.nodes[end], disks.get(line.nodes[end]))
                 line.draw(end, now)
-            said = frames(line.under_way[end])
+            said = frames(line.in_flight[end])
             if said and line.nodes[end] is not victim and what % 4 == 0:
                 at = liar.rng.randrange(len(said))
                 said[at] = LinkTarget().changed(liar, said[at])
                 if what % 8 == 0:
                     said = liar.sequence(said)
-            line.under_way[end] = b"".join(said)
+            line.in_flight[end] = b"".join(said)
             line.deliver(end, now)
         except RemoteProtocolError as error:
             line.links[1 - end].close(Code.PROTOCOL, error.message)

@@ -3,10 +3,10 @@
 # Each of these survived once. `--named` tries them again.
 NAMED = [
     ("models/sequence.py", "self._fresh(goal + (goal > at))", "self._fresh(goal)"),
-    ("storage/flusher.py", "self._anew_at_s = now.mono_s", "pass"),
+    ("storage/flusher.py", "self._replaced_at_s = now.mono_s", "pass"),
     ("storage/flusher.py", "relays_unsaved and self.durability.is_saved():", "relays_unsaved:"),
     ("storage/flusher.py", "self.storage.unmark()", "pass"),
-    ("storage/database.py", "held.log.look_again()", "pass"),
+    ("storage/database.py", "held.log.reread()", "pass"),
     ("storage/database.py", "self._in_doubt = True\n        self.db.ex", "self.db.ex"),
     ("replica/storage_cursor.py", "return self.freed.copy()", "return self.freed"),
     ("protocol/session.py", "if message.round == self._their_round:", "if True:"),

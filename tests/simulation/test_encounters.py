@@ -93,7 +93,7 @@ def test_the_runs_reach_what_they_test():
 
 _Part = clock_repair._Part
 _sort_out, _replace_state, _write = _Part.__init__, _Part.replace_state, _Part.write
-_live_as = Author.live_as
+_live_as = Author.begin_life
 _stability, _collect = Cleanup.stability, Slots.collect
 _receive_delta, _database_part = Session.receive_delta, durability.database_part
 
@@ -101,7 +101,7 @@ _receive_delta, _database_part = Session.receive_delta, durability.database_part
 class _Unasked(Inquiry):
     """Assumes that all members have answered."""
 
-    def pursue(self, now, wanted):
+    def advance(self, now, wanted):
         return []
 
 
@@ -166,7 +166,7 @@ BREAKS = {
         *(Meetings, 6596, Cleanup, "stability", lambda self, *rest: lambda source, time: True),
     ),
     "no floor": (Meetings, 180, Slots, "collect", _without_floor),
-    "no node resets": (Meetings, 180, session, "who_resets", lambda mine, peers: None),
+    "no node resets": (Meetings, 180, session, "resetting_end", lambda mine, peers: None),
     "never taken back": (
         *(Futures, 612, Timekeeping, "may_take_back", lambda self, links, now: False),
     ),
@@ -185,7 +185,7 @@ BREAKS = {
     "others' writes are issued as own ones": (
         *(Futures, 167, _Part, "__init__", _issues_what_others_wrote),
     ),
-    "the life stays the same": (Futures, 612, Author, "live_as", _lives_on),
+    "the life stays the same": (Futures, 612, Author, "begin_life", _lives_on),
     "a commit below a refused update": (
         *(Futures, 6, Session, "receive_delta", _commits_below_the_future),
     ),

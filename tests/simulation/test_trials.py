@@ -25,7 +25,7 @@ from scuttled.replica.hlc import Hlc
 from scuttled.replica.update import TICKS_PER_MS
 from scuttled.simulation import (
     ALL,
-    WORDS,
+    DESCRIPTIONS,
     Faults,
     Plan,
     Summary,
@@ -146,7 +146,7 @@ def test_every_fault_happens():
     for outcome in run_many(Plan(nodes=3, for_s=30, faults=ALL), range(3, 6), 1):
         counts.add(outcome)
     assert not counts.failed
-    assert [name for name in WORDS if not counts.counts[name]] == []
+    assert [name for name in DESCRIPTIONS if not counts.counts[name]] == []
     assert counts.resets, "a member that was forgotten was not reset"
 
 
@@ -204,7 +204,7 @@ def _moves_the_clock_whatever_was_refused(self, delta, now):
 def _sends_at_once(self, model, *, urgent=True):
     model.log.storage.relays_unsaved = True
     _accepted(self, model, urgent=urgent)
-    self._tell_links(model)
+    self._notify_links(model)
 
 
 def _skips_some(self, runs, stop, budget):

@@ -275,19 +275,19 @@ class Line:
             Link(dialer, dialled="there", now=now),
             Link(listener, dialled="", now=listeners_now or now),
         )
-        self.under_way = [b"", b""]  # from each end
+        self.in_flight = [b"", b""]  # from each end
 
     def draw(self, end, now=NOW):
         while data := self.links[end].draw(now):
-            self.under_way[end] += data
+            self.in_flight[end] += data
 
     def deliver(self, end, now=NOW, *, most=1 << 30):
         """Hand what `end` has sent to the other one, as far as `most` bytes go.
 
         Returns whether there was anything.
         """
-        data = self.under_way[end][:most]
-        self.under_way[end] = self.under_way[end][most:]
+        data = self.in_flight[end][:most]
+        self.in_flight[end] = self.in_flight[end][most:]
         if data:
             self.links[1 - end].receive(data, now)
         return bool(data)
@@ -369,9 +369,9 @@ class NodeNetwork:
             for _ in self.lines:
                 for line in self.lines.values():
                     for link in line.links:
-                        link.heard_at = self.now
+                        link.received_at = self.now
                     line.settle(self.now)
             for node in self.nodes:
                 if node not in self.stopped:
-                    node.tend(self.now)
+                    node.maintain(self.now)
                     save(node)

@@ -60,5 +60,5 @@ class Stranger(ByHand):
 
     def last_words(self):
         """Wait until the daemon closes the connection, and return its reason."""
-        said = [message.words for message in self.rest() if isinstance(message, Bye | ErrorMessage)]
+        said = [message.text for message in self.rest() if isinstance(message, Bye | ErrorMessage)]
         return said[-1] if said else ""

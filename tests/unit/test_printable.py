@@ -89,8 +89,8 @@ def test_an_odd_but_harmless_name_is_accepted(odd):
 @pytest.mark.parametrize("odd", [*CONTROLS, *FORMATS])
 def test_the_reason_in_a_bye_or_error_is_escaped(odd):
     for end in (Bye(9, f"a{odd} stops"), ErrorMessage(1, f"a{odd} stops")):
-        assert read_again(end) == end._replace(words=one_line(end.words))
-        assert one_line(end.words).isprintable()
+        assert read_again(end) == end._replace(text=one_line(end.text))
+        assert one_line(end.text).isprintable()
 
 
 def test_control_characters_in_names_of_models_and_types_are_refused():

@@ -123,7 +123,7 @@ def test_the_work_of_an_idle_node_does_not_grow_with_the_members(fleet, nodes):
     neighbours = daemon.parts.gossip.neighbours
 
     def tend(now):
-        node.tend(now)
+        node.maintain(now)
         neighbours.choose(now)
         assert members.count(now.wall_ms) == len(members.known)
 

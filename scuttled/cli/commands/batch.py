@@ -90,8 +90,8 @@ class _TakenStdin(io.TextIOBase):
 
     @property
     def buffer(self) -> BinaryIO:
-        words = "- cannot be used in a batch, which reads its commands from standard input"
-        raise UsageError(words, hint="--file PATH")
+        message = "- cannot be used in a batch, which reads its commands from standard input"
+        raise UsageError(message, hint="--file PATH")
 
 
 @command("batch", no_batch="batches cannot be nested")
@@ -131,8 +131,8 @@ def batch(
                 code = _answer(line, settings.of_line(kept), as_json=as_json)
                 worst = max(worst, code)
                 if code and stop:
-                    words = f"stopped at line {line.number}, which exited with {code}"
-                    settings.say(f"scuttled: {words}")
+                    message = f"stopped at line {line.number}, which exited with {code}"
+                    settings.say(f"scuttled: {message}")
                     break
         finally:
             sys.stdin = stdin

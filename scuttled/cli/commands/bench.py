@@ -158,8 +158,8 @@ def _begin(
             down = [each for each in others if each["state"] in ("silent", "away", "stopped")]
             if down:
                 names = ", ".join(member["name"] or member["node"] for member in down)
-                words = f"writes cannot reach all members: {names} silent"
-                raise Refused(words, hint="scuttled members")
+                message = f"writes cannot reach all members: {names} silent"
+                raise Refused(message, hint="scuttled members")
             if len(others) < waits_for:
                 raise Refused("no other member to replicate to", hint="scuttled members")
         amount = f"{counted(count)} of {size:,} bytes, {format_bytes(count * size)}"

@@ -68,8 +68,8 @@ def check_new(*paths: str, hint: str = "") -> None:
     """Raise CantCreate if one of `paths` exists, so that nothing is overwritten."""
     for path in paths:
         if os.path.lexists(path):
-            words = f"{path} already exists"
-            raise CantCreate(words, hint=hint or "use another directory: --dir DIR")
+            message = f"{path} already exists"
+            raise CantCreate(message, hint=hint or "use another directory: --dir DIR")
 
 
 def write_pair(
@@ -88,8 +88,8 @@ def write_pair(
         file = stack.enter_context(replacing(crt, mode=0o644))
         os.fchmod(file.fileno(), 0o644)  # the umask may have removed bits
         file.write(certificate.pem)
-    words = f"{crt}  {certificate.key}, valid until {certificate.ends:%Y-%m-%d}"
-    settings.show_one(words, [crt, key], {"cert": crt, "key_file": key, **_facts(certificate)})
+    message = f"{crt}  {certificate.key}, valid until {certificate.ends:%Y-%m-%d}"
+    settings.show_one(message, [crt, key], {"cert": crt, "key_file": key, **_facts(certificate)})
     if settings.form == "table":
         output.line(f"{key}  readable only by its owner")
 

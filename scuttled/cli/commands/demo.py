@@ -306,8 +306,8 @@ class Demo:
             )
         else:
             to_a, to_b, to_c = (f"  {program} --socket {quote(n.socket)}" for n in (a, b, c))
-            words = "The nodes run until Ctrl-C. In other terminals:"
-            output.write(f"\n{words}\n\n{to_c} watch\n{to_a} set greeting hello\n{to_b} status\n")
+            message = "The nodes run until Ctrl-C. In other terminals:"
+            output.write(f"\n{message}\n\n{to_c} watch\n{to_a} set greeting hello\n{to_b} status\n")
         output.flush()
 
     # -- shared by the steps
@@ -384,7 +384,7 @@ class Demo:
         if self._settings.json:
             output.emit({**self._heading, "results": results, **fields, "nodes": nodes})
         elif self._settings.form == "plain":
-            texts = ", ".join(f"{node['name']} ({_words(node)})" for node in nodes)
+            texts = ", ".join(f"{node['name']} ({_describe(node)})" for node in nodes)
             parts = filter(None, [self._heading["what"], texts, *results])
             output.write(f"{self._heading['step']}: {'; '.join(parts)}\n")
         else:
@@ -397,7 +397,7 @@ class Demo:
                     bar = self._settings.paint("━" * full, "32")
                     bar += self._settings.paint("╌" * (whole - full), "33")
                     bar += " " * (length - whole + 2)
-                output.write(f"{margin}{node['name']}  {bar}{_words(node)}\n")
+                output.write(f"{margin}{node['name']}  {bar}{_describe(node)}\n")
             for result in results:
                 text = output.hanging(margin, result, _INDENT).rstrip("\n")
                 output.write(self._settings.paint(text, "32") + "\n")
@@ -426,7 +426,7 @@ class Demo:
         ]
 
 
-def _words(node: Fields) -> str:
+def _describe(node: Fields) -> str:
     """Describe a node after a step."""
     if "signal" in node:
         return f"killed: {node['signal']} to pid {node['pid']}"

@@ -63,8 +63,8 @@ def export(
         # An export of one map names it in the header, and has no line for it.
         is_one_map = not all_models and models[0]["type"] == DATA_TYPE
         if prefix and not (all_models or is_one_map):
-            words = f"model '{settings.model}' is a {models[0]['type']}"
-            raise Refused(f"--prefix requires a map, but {words}")
+            message = f"model '{settings.model}' is a {models[0]['type']}"
+            raise Refused(f"--prefix requires a map, but {message}")
         header = {
             "scuttled_export": FORMAT,
             **({"model": models[0]["name"]} if is_one_map else {"models": len(models)}),
@@ -86,11 +86,11 @@ def export(
                     out.writelines(lines)
     if file != "-":
         # `lines.keys` is the number of keys in maps only.
-        words = counted(lines.keys) if is_one_map else counted(len(models), "model")
-        words += f", {format_bytes(lines.size)}"
+        message = counted(lines.keys) if is_one_map else counted(len(models), "model")
+        message += f", {format_bytes(lines.size)}"
         if lines.sha256:
-            words += f", sha256 {lines.sha256[:12]}…"
-        settings.say(f"{words} in {file}")
+            message += f", sha256 {lines.sha256[:12]}…"
+        settings.say(f"{message} in {file}")
         if settings.json:
             what = {"model": settings.model} if is_one_map else {"models": len(models)}
             checksum = {"sha256": lines.sha256} if lines.sha256 else {}

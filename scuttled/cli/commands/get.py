@@ -46,7 +46,7 @@ def get(
             try:
                 found = client.request("get", model=model, key=key)
             except Refused as error:
-                # Scripts often ask for absent keys. What explains others takes 9 ms to import.
+                # Scripts often ask for absent keys. Explaining other errors takes 9 ms of imports.
                 is_plain = key.isascii() and key[-1:].isalnum() and not {*"*?"} & {*key}
                 if is_plain and default is None:
                     raise
@@ -56,12 +56,12 @@ def get(
                 from scuttled.client.patterns import is_pattern
 
                 if is_pattern(key):
-                    words = f"get takes a single key, not the pattern {key!r}"
-                    raise UsageError(words, hint=f"scuttled ls -l {quote(key)}") from None
+                    message = f"get takes a single key, not the pattern {key!r}"
+                    raise UsageError(message, hint=f"scuttled ls -l {quote(key)}") from None
                 if default is None:
                     if other := find_other_form(client, model, key):
-                        words = f"{error.message}, but {LOOKS_THE_SAME}"
-                        raise Refused(words, hint=settings.command_for(key, other)) from None
+                        message = f"{error.message}, but {LOOKS_THE_SAME}"
+                        raise Refused(message, hint=settings.command_for(key, other)) from None
                     raise
                 found = {"value": os.fsencode(default), "default": True}
     is_document = key is None and found["kind"] == "json"

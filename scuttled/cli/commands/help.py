@@ -156,13 +156,13 @@ def text(source: str, known: Container[str]) -> str:
     """
 
     def shown(link: re.Match[str]) -> str:
-        words, where = link.groups()
+        message, where = link.groups()
         page = _PAGE.fullmatch(where)
         if where.startswith("#"):  # within the page
-            return words
+            return message
         if page is None or page[1].lower() not in known:
             return link[0]
-        return f"{words} (scuttled help {page[1].lower()})"
+        return f"{message} (scuttled help {page[1].lower()})"
 
     return "".join(f"{line}\n" for line in _lines(_LINK.sub(shown, source).splitlines()))
 
@@ -197,9 +197,9 @@ def _lines(lines: Sequence[str]) -> Iterator[str]:
                 at += 1
             item = _ITEM.match(line)
             indent = " " * len(item[0]) if item else ""
-            words = " ".join(part.strip() for part in lines[begin:at])
+            message = " ".join(part.strip() for part in lines[begin:at])
             first = line[: len(line) - len(line.lstrip())]
-            yield from _wrap(words, COLUMNS, initial_indent=first, subsequent_indent=indent)
+            yield from _wrap(message, COLUMNS, initial_indent=first, subsequent_indent=indent)
 
 
 def _table(rows: list[list[str]]) -> Iterator[str]:

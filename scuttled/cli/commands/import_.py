@@ -148,9 +148,9 @@ class ImportRun:
             raise
         except (KeyboardInterrupt, Stopped):
             if self._fate and not self.dry_run:
-                words = f"interrupted: {self._fate}"
-                as_json = output.json_line({"message": words}).rstrip()
-                output.say(as_json if self.settings.json else f"scuttled: {words}")
+                message = f"interrupted: {self._fate}"
+                as_json = output.json_line({"message": message}).rstrip()
+                output.say(as_json if self.settings.json else f"scuttled: {message}")
             raise
 
     def read_and_write(self, source: IO[bytes], file: ImportFile) -> None:
@@ -195,8 +195,8 @@ class ImportRun:
                 if self.under:
                     key = self.under + key
                     if (length := len(key.encode())) > KEY_BYTES_MAX:
-                        words = f"key of {length} bytes with --under (maximum: {KEY_BYTES_MAX})"
-                        raise DataError(f"{file.place}: {words}: {key[:40]!r}…")
+                        message = f"key of {length} bytes with --under (maximum: {KEY_BYTES_MAX})"
+                        raise DataError(f"{file.place}: {message}: {key[:40]!r}…")
                 if key in part.keys:
                     part.repeated += 1
                     part.first_repeated = part.first_repeated or f"{key!r:.80} in {file.place}"
@@ -242,8 +242,8 @@ class ImportRun:
             if model := models.get(part.model):
                 part.held = model["keys"]
                 if model["type"] != part.data_type:
-                    words = f"model '{part.model}' is a {model['type']}, not a {part.data_type}"
-                    raise Refused(words)
+                    message = f"model '{part.model}' is a {model['type']}, not a {part.data_type}"
+                    raise Refused(message)
         maps = [part for part in self._targets if part.data_type == DATA_TYPE]
         typed = [part for part in self._targets if part.data_type in WITH_STATE]
         own = [part for part in self._targets if part not in maps and part not in typed]
@@ -384,18 +384,18 @@ class ImportRun:
         for part in self.parts.values():  # a repeated key has the value of its last line
             if part.repeated:
                 lines = counted(part.repeated, "line")
-                words = f"{lines} with a repeated key, whose last value is used"
-                say(f"scuttled: {self.name}: {words}: {part.first_repeated}")
+                message = f"{lines} with a repeated key, whose last value is used"
+                say(f"scuttled: {self.name}: {message}: {part.first_repeated}")
         imported = "would be imported" if self.dry_run else "imported"
         for part in filter(lambda part: part.counts, self._targets):
             count = part.counts
             if self.settings.json:
                 dry_run = {"dry_run": True} if self.dry_run else {}
                 output.emit({"model": part.model, **count, **dry_run})
-            words = f"{counted(count['count'])} {imported} into {part.model}"
+            message = f"{counted(count['count'])} {imported} into {part.model}"
             for name, what in (("left", "left alone"), ("expired",) * 2, ("deleted",) * 2):
-                words += f", {count[name]:,} {what}" if count[name] else ""
-            say(words)
+                message += f", {count[name]:,} {what}" if count[name] else ""
+            say(message)
         others = len(self.parts) - len(self._targets)
         if others > 0:
             say(f"{others} of the {len(self.parts)} models in {self.name} skipped")

@@ -167,8 +167,8 @@ def _explained(path: Path) -> Iterator[None]:
         hint = "fix this, then run the command again: it continues where it stopped"
         if isinstance(error, PermissionError) and not path.is_relative_to(os.path.expanduser("~")):
             hint = "as root (sudo), or for this user only: scuttled install --user"
-        words = f"can't install or remove {path}: {error.strerror or error}{at}"
-        raise CantCreate(words, hint=hint) from error
+        message = f"can't install or remove {path}: {error.strerror or error}{at}"
+        raise CantCreate(message, hint=hint) from error
 
 
 # --- manual pages ---
@@ -341,8 +341,8 @@ def user_layout(prefix: Path | None, environ: Mapping[str, str]) -> Layout:
     """
     home = prefix or Path(environ.get("HOME") or os.path.expanduser("~"))
     if not home.is_absolute():
-        words = "nothing is installed: HOME is not set, and this user has no home directory"
-        raise CantCreate(words)
+        message = "nothing is installed: HOME is not set, and this user has no home directory"
+        raise CantCreate(message)
     # An absolute path replaces the home directory; the variables may hold nothing else.
     named = {} if prefix else {name: path for name, path in environ.items() if path[:1] == "/"}
     config = home / named.get("XDG_CONFIG_HOME", ".config")
@@ -443,14 +443,14 @@ def check_reachable(started: Path) -> None:
     folders = [(path, str(folder)) for path in needed for folder in path.parents]
     for path, folder in folders:
         if folder in HIDDEN_FROM_SERVICES:
-            words = f"{path} is in {folder}, which system services cannot access"
-            raise CantCreate(words, hint=hint)
+            message = f"{path} is in {folder}, which system services cannot access"
+            raise CantCreate(message, hint=hint)
     for path, folder in folders:
         if not os.stat(folder).st_mode & stat.S_IXOTH:
-            words = f"{path}: the user of the service cannot access {folder}"
+            message = f"{path}: the user of the service cannot access {folder}"
             if Path(folder).is_relative_to(sys.prefix):  # installed with a umask of 077 or 027
                 hint = f"chmod -R a+rX {quote(sys.prefix)}"
-            raise CantCreate(words, hint=hint)
+            raise CantCreate(message, hint=hint)
 
 
 # --- the command ---
@@ -504,8 +504,8 @@ def install(
     for state, path, reason in put(texts, layout.own / LEDGER, layout.roots):
         count += 1
         fields = {"state": state, "path": str(path), "reason": reason}
-        words = f"{state:<8}  {path}{reason and f'  ({reason})'}"
-        settings.show_one(words, fields.values(), fields)
+        message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
+        settings.show_one(message, fields.values(), fields)
     output.flush()
     if not count:
         settings.say(f"scuttled: nothing is installed there ({layout.own} lists no files)")

@@ -15,7 +15,7 @@ from scuttled.errors import ConfigError, DataError, Refused, UsageError
 from scuttled.units import format_duration
 
 LINE_BYTES_MAX = 64 << 10
-MOMENT_S = 3.0  # time for peers to come up, unless --timeout is given
+DEFAULT_WAIT_S = 3.0  # time for peers to come up, unless --timeout is given
 
 
 @command("join", dashes=1)  # a pasted invitation may be split into words that begin with a dash
@@ -40,7 +40,7 @@ def join(
         scuttled join db3 --timeout 1m
         ssh web1 scuttled invite | scuttled join -
     """
-    wait_s = settings.wait_s(MOMENT_S, JOIN_MS_MAX)
+    wait_s = settings.wait_s(DEFAULT_WAIT_S, JOIN_MS_MAX)
     how: dict[str, Any] = {"wait_s": wait_s + 5, "wait_ms": round(wait_s * 1000)}
     if invitation := invitation_of(addresses, path):
         done = _request(settings, "join", invitation=invitation, merge=merge, **how)
@@ -197,5 +197,5 @@ def part(
         fields = {"address": address, "state": "parted", "configured": configured}
         settings.show_one(f"parted from {address}", [address, "parted"], fields)
         if configured:
-            words = f"{address} is configured, so it will be dialled again after a restart"
-            settings.advise(words, "scuttled config show --origin")
+            message = f"{address} is configured, so it will be dialled again after a restart"
+            settings.advise(message, "scuttled config show --origin")

@@ -60,8 +60,8 @@ def logs(
             elif change["old"] == change["new"]:
                 settings.say(f"scuttled: the log level is already {set_level}")
             else:
-                words = f"log level: {change['old']} -> {change['new']}"
-                settings.say(f"scuttled: {words}, until scuttled reload or a restart")
+                message = f"log level: {change['old']} -> {change['new']}"
+                settings.say(f"scuttled: {message}, until scuttled reload or a restart")
             if not shows:
                 return
         last = 100 if number is None else number
@@ -90,8 +90,8 @@ def logs(
             for row in map(LogRow.of, part.rows if part else ()):
                 if row.missed:
                     missed = counted(row.missed, "line")
-                    words = f"missed {missed}, which arrived faster than they were read"
-                    settings.say(f"scuttled: {words}")
+                    message = f"missed {missed}, which arrived faster than they were read"
+                    settings.say(f"scuttled: {message}")
                 signals.write(_line(settings, row).encode("utf-8", "surrogateescape"))
                 cursor = row.cursor
 

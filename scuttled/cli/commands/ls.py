@@ -57,7 +57,7 @@ def ls(
             )
             rows = latest(batches, deleted=deleted)
             found = len(rows)
-        words, other = ("", "") if found else find_similar(client, model, pattern)
+        message, other = ("", "") if found else find_similar(client, model, pattern)
     if count:
         number = min(len(folds) if depth else found, limit or found)
         if settings.json:
@@ -93,7 +93,7 @@ def ls(
             styles={"(deleted)": "2"} if long else {},
             wide=wide,
         )
-    if words:
+    if message:
         output.flush()
-        words = f"no key {pattern!r} in model {settings.model}, but {words}"
-        settings.advise(words, settings.command_for(pattern, other))
+        message = f"no key {pattern!r} in model {settings.model}, but {message}"
+        settings.advise(message, settings.command_for(pattern, other))

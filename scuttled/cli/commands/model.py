@@ -60,8 +60,8 @@ def create(
     times_s = {"ttl_ms": ttl, "keep_ms": keep}
     options = {name: int(time_s * 1000) for name, time_s in times_s.items() if time_s}
     is_new = settings.request("model_create", model=name, type=kind, **options)["created"]
-    words = f"{kind} {name} {'created' if is_new else 'already exists'}"
-    settings.done(words, model=name, type=kind, created=is_new)
+    message = f"{kind} {name} {'created' if is_new else 'already exists'}"
+    settings.done(message, model=name, type=kind, created=is_new)
 
 
 @command("model info")
@@ -96,8 +96,8 @@ def info_facts(model: dict[str, Any], *, for_people: bool) -> list[tuple[str, An
     facts += [(f"clock {source}", time) for source, time in sorted(model["clock"].items())]
     for operation in model["operations"]:
         args = operation["args"]
-        words = " ".join(map(str, args)) if isinstance(args, list) else str(args or "")
-        facts.append((f"call {operation['name']} {words}".rstrip(), operation["words"]))
+        usage = " ".join(map(str, args)) if isinstance(args, list) else str(args or "")
+        facts.append((f"call {operation['name']} {usage}".rstrip(), operation["words"]))
     return facts
 
 

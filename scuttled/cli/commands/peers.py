@@ -188,8 +188,8 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
         scuttled forget db7 || echo 'no such member, or it is still there'
     """
     gone = settings.request("forget", node=node)
-    words = f"{gone['name'] or gone['node']} is forgotten"
-    settings.done(words, node=gone["node"], name=gone["name"])
+    message = f"{gone['name'] or gone['node']} is forgotten"
+    settings.done(message, node=gone["node"], name=gone["name"])
 
 
 @command("expel", dashes=1)

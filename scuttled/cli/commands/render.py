@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from scuttled.cli.state_template import Reads, StateTemplate
 
 OTHERS_S = 10.0  # time for a daemon to sync with its peers before a file is made from its data
-LOOK_S = 1.0  # interval of checks whether the template's files have changed
+POLL_S = 1.0  # interval of checks whether the template's files have changed
 _ID_MAX = 2**32 - 2  # of users and groups; to chown(2), the next number is -1
 PATTERNS_MAX = 100  # limit of one watch (docs/control.md); with more, the whole model is watched
 
@@ -272,8 +272,8 @@ class RenderLoop:
             try:
                 client.request("wait", wait_s=2 * OTHERS_S, **fields)
             except TimedOut as error:
-                words = f"continuing with the state of this node: {error.message}"
-                self._settings.say(f"scuttled: {words}")
+                message = f"continuing with the state of this node: {error.message}"
+                self._settings.say(f"scuttled: {message}")
         if self._watched:
             self._begin_watch(client)
         while True:
@@ -286,7 +286,7 @@ class RenderLoop:
             if time.monotonic() >= self._debounce.due:
                 self._render(client)
             if not (self._news and self._news.buffered()):
-                look_at = time.monotonic() + LOOK_S
+                look_at = time.monotonic() + POLL_S
                 self._signals.wait_for(client.fileno(), min(self._debounce.due, look_at))
 
     def _render(self, client: Client) -> None:

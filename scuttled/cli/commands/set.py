@@ -32,8 +32,8 @@ def read_value(
     if value is not None and path is not None:
         raise UsageError("VALUE and --file cannot be used together")
     if value is None and path is None:
-        words = "missing VALUE (or - for standard input, or --file PATH)"
-        raise UsageError(words, hint="scuttled set --help")
+        message = "missing VALUE (or - for standard input, or --file PATH)"
+        raise UsageError(message, hint="scuttled set --help")
     if value is not None and value != "-":
         content = os.fsencode(value)
     else:
@@ -83,7 +83,7 @@ def _wait_fields(settings: Settings, level: Level) -> "dict[str, Any]":
     return {"wait": level, "wait_ms": int(wait_s * 1000), "wait_s": wait_s + _GRACE_S}
 
 
-def _held_words(done: "dict[str, Any]") -> str:
+def _held_text(done: "dict[str, Any]") -> str:
     """Return `, saved on 2 of 4 other members`, or "" if the write did not wait."""
     if "held" not in done:
         return ""
@@ -156,13 +156,13 @@ def set_(
         # A line that fits the width of the terminal.
         front = f"{escape(key)} = "
         note = ", checked on this node only" if if_absent or if_rev else ""
-        back = f"  (rev {rev}{note}{_held_words(done)})"
+        back = f"  (rev {rev}{note}{_held_text(done)})"
         room = max((output.width() or 80) - output.span(front) - len(back), 20)
         output.write(f"{front}{output.cut(escape(content[: 4 * room]), room)}{back}\n")
     if other:
         output.flush()
-        words = f"{model_keys.LOOKS_THE_SAME}; it was not changed"
-        settings.advise(words, settings.command_for(key, other))
+        message = f"{model_keys.LOOKS_THE_SAME}; it was not changed"
+        settings.advise(message, settings.command_for(key, other))
 
 
 @command("del", dashes=1)
@@ -224,16 +224,16 @@ def del_(
         output.emit({"model": model, "count": count, **_held_fields(done)})
     if not count:
         if other:
-            words = f"no key {keys[0]!r} in model {model}, but {LOOKS_THE_SAME}"
-            raise Refused(f"nothing deleted: {words}", hint=settings.command_for(keys[0], other))
-        words = f"no key {keys[0]!r}" if len(keys) == 1 else "none of these keys"
+            message = f"no key {keys[0]!r} in model {model}, but {LOOKS_THE_SAME}"
+            raise Refused(f"nothing deleted: {message}", hint=settings.command_for(keys[0], other))
+        message = f"no key {keys[0]!r}" if len(keys) == 1 else "none of these keys"
         hint = ""
         if is_pattern(keys[0]):  # taken literally, to prevent accidental mass deletion
             from shlex import join
 
             hint = join(["scuttled", "del", "--dry-run", "--prefix", keys[0].rstrip("*")])
-        raise Refused(f"nothing deleted: {words} in model {model}", hint=hint)
-    settings.say(f"{counted(count)} deleted from {model}{_held_words(done)}")
+        raise Refused(f"nothing deleted: {message} in model {model}", hint=hint)
+    settings.say(f"{counted(count)} deleted from {model}{_held_text(done)}")
 
 
 @command("emit", dashes=2)
@@ -268,7 +268,7 @@ def emit(
         entry = done["entry"]
         output.emit({"model": model, "event": name, "entry": entry, **_held_fields(done)})
     elif settings.form == "table":
-        settings.say(f"{name} emitted{_held_words(done)}")
+        settings.say(f"{name} emitted{_held_text(done)}")
 
 
 @command("call", dashes=2)

@@ -120,7 +120,16 @@ def _simulate(
 
     Raises Refused if a guarantee was violated, or if a kind of fault never happened in many runs.
     """
-    from scuttled.simulation import ALL, SAFETY_S, WORDS, Faults, Plan, Summary, run_many, run_one
+    from scuttled.simulation import (
+        ALL,
+        DESCRIPTIONS,
+        SAFETY_S,
+        Faults,
+        Plan,
+        Summary,
+        run_many,
+        run_one,
+    )
 
     if nodes is not None and nodes > _NODES_MAX:
         raise UsageError(
@@ -161,7 +170,7 @@ def _simulate(
                 settings.say(f"violated: {run.violation}")
     _show_run(settings, summary)
     drawn = chosen is None and summary.runs >= _ENOUGH
-    if never := [name for name in WORDS if drawn and not summary.counts[name]]:
+    if never := [name for name in DESCRIPTIONS if drawn and not summary.counts[name]]:
         raise Refused(f"in {summary.runs:,} runs this never happened: {' '.join(never)}")
     if summary.failed:
         raise Refused(
@@ -176,15 +185,19 @@ def _simulate(
 
 def _show_run(settings: Settings, found: "Outcome | Summary") -> None:
     """Print the faults and checks of a run, and how often each occurred."""
-    from scuttled.simulation import WORDS
+    from scuttled.simulation import DESCRIPTIONS
 
     if settings.json:
         output.emit({name: getattr(found, name) for name in found.__slots__})
     else:
         names = ("kind", "times", "fault", "what")
         counts = found.counts
-        rows = [("happened", counts[name], name, WORDS[name]) for name in WORDS if name in counts]
-        rows += [("checked", times, "", words) for words, times in sorted(found.checks.items())]
+        rows = [
+            ("happened", counts[name], name, DESCRIPTIONS[name])
+            for name in DESCRIPTIONS
+            if name in counts
+        ]
+        rows += [("checked", times, "", message) for message, times in sorted(found.checks.items())]
         records = [dict(zip(names, row, strict=True)) for row in rows]
         cells = {name.upper(): itemgetter(name) for name in names}
         settings.show(records, cells, " ".join(names), unknown="-")

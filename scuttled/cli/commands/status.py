@@ -37,10 +37,10 @@ def status(
             nested = isinstance(value, dict | list | bool)  # stays JSON
             output.write(output.plain_line([name, dump_json(value) if nested else value]))
     else:
-        for words in headlines(found):
-            output.line(words)
-        for label, words in screen(found):
-            output.write(output.hanging(f"{label:<9}", words, 9))
+        for message in headlines(found):
+            output.line(message)
+        for label, message in screen(found):
+            output.write(output.hanging(f"{label:<9}", message, 9))
         if found["links"]:
             output.write("\n")
             show_peers(settings, found["links"])
@@ -51,8 +51,8 @@ def status(
         # If a machine is silent, the summary has the same text as that problem.
         problems = "; ".join(dict.fromkeys([*summary, *found["problems"]]))
         hints = [problem["hint"] for problem in problems_of(found) if problem["hint"]]
-        words = problems or "the daemon gave no reason"
-        raise Refused(f"{_label(found)} is degraded: {words}", hint=hints[0] if hints else "")
+        message = problems or "the daemon gave no reason"
+        raise Refused(f"{_label(found)} is degraded: {message}", hint=hints[0] if hints else "")
 
 
 def _label(status: dict[str, Any]) -> str:
@@ -77,7 +77,7 @@ def facts_line(status: dict[str, Any]) -> str:
 def problems_of(status: dict[str, Any]) -> list[dict[str, str]]:
     """Return the text and hint of each problem. Older daemons give no hints."""
     found: list[dict[str, str]] = status.get("diagnoses") or [
-        {"words": words, "hint": ""} for words in status["problems"]
+        {"words": message, "hint": ""} for message in status["problems"]
     ]
     return found
 
@@ -123,19 +123,19 @@ def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     for flow in limited:
         wanted, allowed = (f"{flow[f'{name}_per_s']:,.1f}" for name in ("wanted", "allowed"))
         way = f"{flow['held']} held back" if flow["enforced"] else "not enforced"
-        words = f"{flow['type']}: writers want {wanted} updates/s, allowed {allowed}, {way}"
-        yield "flow", f"{words}: {flow['why']}"
+        message = f"{flow['type']}: writers want {wanted} updates/s, allowed {allowed}, {way}"
+        yield "flow", f"{message}: {flow['why']}"
     if flows and not limited:
         total = sum(flow["wanted_per_s"] for flow in flows)
         yield "flow", f"writers want {total:,.1f} updates/s, no limit"
 
     if status["data"]:
         storage = status["storage"]
-        words = f"{status['data']}  {format_bytes(storage['bytes'] or 0)}  sync {status['sync']}"
-        words += f"  unsaved {storage['unsaved']:,}"
+        message = f"{status['data']}  {format_bytes(storage['bytes'] or 0)}  sync {status['sync']}"
+        message += f"  unsaved {storage['unsaved']:,}"
         yield (
             "storage",
-            words + (f"  failing: {fault}" if (fault := storage.get("failing")) else ""),
+            message + (f"  failing: {fault}" if (fault := storage.get("failing")) else ""),
         )
     else:
         yield "storage", "memory only: everything is lost when the daemon stops"
@@ -230,5 +230,5 @@ def version(settings: Settings) -> None:
         return
     where = f"on {daemon.get('name') or daemon.get('node')}, cluster {daemon.get('cluster')}"
     settings.show_one(f"client  {__version__}", ["client", __version__], {})
-    words = f"daemon  {found}  {where}" if daemon else f"daemon  {absent}"
-    settings.show_one(words, ["daemon", found], {})
+    message = f"daemon  {found}  {where}" if daemon else f"daemon  {absent}"
+    settings.show_one(message, ["daemon", found], {})

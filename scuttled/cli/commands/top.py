@@ -116,7 +116,7 @@ def _line(settings: Settings, status: dict[str, Any]) -> str:
     if settings.form == "table":
         rates = f"in {status['rate_in']:,.1f}/s  out {status['rate_out']:,.1f}/s  lag {lag:,}"
         first = headlines(status)
-        problems = "; ".join(words for words in status["problems"] if words not in first)
+        problems = "; ".join(message for message in status["problems"] if message not in first)
         parts = [clock_time(now_ms), "  ".join(first), f" {facts_line(status)}", f" {rates}"]
         return one_line(" ".join([*parts, f" {problems}"] if problems else parts)) + "\n"
     # The values are also the columns of a plain line, so new fields are added at the end.

@@ -58,8 +58,8 @@ def wait(
     except TimedOut as error:
         if limit_s is None:
             raise  # the daemon is there but hangs
-        words = f"timed out after {format_duration(limit_s)}: {error.message}"
-        raise TimedOut(words, hint=error.hint) from None
+        message = f"timed out after {format_duration(limit_s)}: {error.message}"
+        raise TimedOut(message, hint=error.hint) from None
     if settings.json:
         output.emit({"ok": True})
 

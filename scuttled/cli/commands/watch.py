@@ -129,10 +129,10 @@ def _advise(settings: Settings, keys: list[str]) -> None:
             try:
                 client.request("get", model=settings.model, key=unescaped(key))
             except Refused:
-                words, other = find_similar(client, settings.model, key)
-                if words:
-                    words = f"no key {key!r} in model {settings.model} yet, but {words}"
-                    settings.advise(words, settings.command_for(key, other))
+                message, other = find_similar(client, settings.model, key)
+                if message:
+                    message = f"no key {key!r} in model {settings.model} yet, but {message}"
+                    settings.advise(message, settings.command_for(key, other))
 
 
 @command(
@@ -393,8 +393,8 @@ class _Changes:
             if last:
                 raise
             if not self.is_behind:
-                words = f"{error.message}: will be retried with the next change"
-                self.settings.say(f"scuttled: {words}")
+                message = f"{error.message}: will be retried with the next change"
+                self.settings.say(f"scuttled: {message}")
             self.is_behind = True
 
     # -- lines
@@ -483,28 +483,28 @@ class _Changes:
             is_long = limit_s is None  # a user who has set a limit wants no report
             if not is_long:
                 return
-            words = (
+            message = (
                 f"{argv[0]} has been running for {format_duration(LONG_S)} for {change}, and "
                 f"later changes wait; command_timeout is {format_duration(within_s)}"
             )
             hint = f"kill -- {target}"
-            if not self._report("long", message=words, hint=hint):
-                self.settings.advise(words, hint)
+            if not self._report("long", message=message, hint=hint):
+                self.settings.advise(message, hint)
 
         value = row.value or b""
         try:
             self.code = self.signals.run_command(
                 argv, value, environ, within_s=within_s, is_long=report_long
             )
-            words = f"{argv[0]} exited with {self.code}"
+            message = f"{argv[0]} exited with {self.code}"
         except TimedOut as error:
             self.code = error.code
-            words = error.message
+            message = error.message
         if is_long:
             self._report("over")
         if self.code:
             self.signals.check()  # a signal to us may have ended it: then it is not handled
-            self.settings.say(f"scuttled: {words} for {change}")
+            self.settings.say(f"scuttled: {message} for {change}")
 
     def _report(self, result: str, **about: str) -> bool:
         """With -j, write a line for the daemon whose rule this is, between the command's output."""

@@ -55,7 +55,7 @@ class Walker:
         author.before = make_source(disk.node_id, disk.before)
         self.node = Node(author, settings, stored=self.stored)
         self.node.begin(disk.load() if self.stored else (), now.wall_ms)
-        self.node.look_at_clock(now, now.mono_s)
+        self.node.check_clock(now, now.mono_s)
 
     def save(self, *, journal=False):
         if self.stored:
@@ -151,11 +151,11 @@ class Encounters:
 
     # --- what nodes do by themselves ---
 
-    def _tend(self, walker):
+    def _maintain(self, walker):
         """Let a node and its links do their periodic work."""
         now = self._now(walker)
         walker.node.expire(now.wall_ms)
-        walker.node.tend(now)
+        walker.node.maintain(now)
         for wire in [wire for pair, wire in self.wires.items() if walker.number in pair]:
             wire.links[wire.ends.index(walker)].tick(now)
 
@@ -167,7 +167,7 @@ class Encounters:
             self._cut_all()
         for walker in self.there:
             if self.rng.random() < 0.8:
-                self._tend(walker)
+                self._maintain(walker)
 
     def _save(self, walker):
         """Save everything. Called before two nodes exchange all they have."""
@@ -235,7 +235,7 @@ class Encounters:
         for _ in range(2):
             self.now_s += 1.1
             for walker in self.there:
-                self._tend(walker)
+                self._maintain(walker)
             for pair in combinations([walker.number for walker in self.there], 2):
                 self._connect(*pair)
                 self._settle(pair)
@@ -317,7 +317,7 @@ class Meetings(Encounters):
         if self.folding and rng.random() < 0.3:
             # Without this, no clock would cover the last writes of the previous life.
             walker.save()
-            walker.node.author.live_as(walker.node.author.life + 1)
+            walker.node.author.begin_life(walker.node.author.life + 1)
         chance = rng.random()
         if chance < 0.3:
             self._write(walker)
@@ -366,10 +366,10 @@ class Meetings(Encounters):
                     self._settle(pair)
             for walker in self.there:
                 if self.rng.random() < 0.8:
-                    self._tend(walker)
+                    self._maintain(walker)
 
-    def _tend(self, walker):
-        super()._tend(walker)
+    def _maintain(self, walker):
+        super()._maintain(walker)
         walker.save()
 
     def _restart(self, walker):
@@ -521,7 +521,7 @@ class Futures(Encounters):
             self._look(walker)
 
     def _look(self, walker):
-        walker.node.look_at_clock(self._now(walker), self.now_s)
+        walker.node.check_clock(self._now(walker), self.now_s)
 
     def _write(self, walker):
         rng = self.rng
@@ -556,12 +556,12 @@ class Futures(Encounters):
     def _save(self, walker):
         self._save_some(walker)
 
-    def _tend(self, walker):
+    def _maintain(self, walker):
         replaced = walker.node.replaced
         cures = len(replaced.taken_back)
         gave_up = bool(replaced.given_up)
         self._look(walker)
-        super()._tend(walker)
+        super()._maintain(walker)
         if len(replaced.taken_back) > cures:
             self.cures += 1
             waits = {one.model.name for one in replaced.given_up if CLEAR not in one.slots}

@@ -15,7 +15,7 @@ from scuttled.cli.declaration import command, option, run_usual_form
 from scuttled.cli.settings import Settings
 
 COMMANDS = "get set del ls watch emit on call".split()
-WORDS = "svc/web svc/ none 5 2s all - -5 -- -jq --js --default=5".split()
+DESCRIPTIONS = "svc/web svc/ none 5 2s all - -5 -- -jq --js --default=5".split()
 CHANGE = ["set", "default", "svc/web", "text", b"up", rev(1), "web1", "c.1:default=1", MS]
 
 
@@ -30,7 +30,7 @@ LINES = st.sampled_from(COMMANDS).flatmap(
         st.sampled_from([(), ("-m", "default"), ("-jq",), ("-j", "-m", "default"), ("-l",)]),
         st.just(name),
         st.lists(st.sampled_from(["svc/web", "none"]), max_size=2),
-        st.lists(st.sampled_from(["", *WORDS, *options_of(name)]), max_size=4),
+        st.lists(st.sampled_from(["", *DESCRIPTIONS, *options_of(name)]), max_size=4),
     )
 )
 

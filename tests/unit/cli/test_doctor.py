@@ -34,7 +34,7 @@ def _restart(monkeypatch):
 
 
 def text(found):
-    """A finding as one text: `STATE WORDS -> HINT`."""
+    """A finding as one text: `STATE DESCRIPTIONS -> HINT`."""
     return f"{found.state} {found.words} -> {found.hint}"
 
 
@@ -137,7 +137,7 @@ def test_dialling_distinguishes_open_closed_and_missing_sockets(tmp_path):
         came = [network.dial_all(addresses)[address] for address in addresses]
         holder = network.holder_of(there.getsockname()[1])
     assert [attempt.outcome for attempt in came] == ["ok", "refused", "ok", "failed"]
-    assert came[3].words == "No such file or directory"
+    assert came[3].text == "No such file or directory"
     if which("ss"):
         assert holder == (os.getpid(), Path("/proc/self/comm").read_text().strip())
 

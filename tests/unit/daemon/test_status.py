@@ -12,7 +12,7 @@ from scuttled.environment import Environment
 from scuttled.gossip.targets import SAVED, Peer
 from scuttled.membership import membership
 from scuttled.npm.bridge import Bridge
-from scuttled.npm.server import GONE_TOLD_S, NpmPeer, NpmPeers
+from scuttled.npm.server import GONE_REPORTED_S, NpmPeer, NpmPeers
 from scuttled.npm.session import NpmConversation
 from scuttled.replica.update import Instant
 from scuttled.runtime import systemd
@@ -168,7 +168,7 @@ async def test_a_peer_that_offers_no_address_is_shown_by_its_host(member):
 def test_problems_of_a_link_name_the_peer(member):
     link, _ = met(member).links
     link.exchange.stopped["logs"] = "a map here, a log there"
-    link.pulse.skew_ms = -1500
+    link.heartbeat.skew_ms = -1500
     session = link.exchange.sessions["default"]
     session.refused[b"s" * 12] = b"x" * 8
     words = problems_text(member)
@@ -263,7 +263,7 @@ def test_npm_peers_are_listed_after_the_nodes_and_not_counted(member):
     assert {found["code"] for found in facts["diagnoses"]} == {"npm", "npm-left-out"}
     guests.go(guests.here[0], "the connection was closed", LATER, our_doing=False)
     assert [row["state"] for row in guests.rows(LATER)] == ["npm-down", "npm-gone"]
-    later = Instant(LATER.mono_s + GONE_TOLD_S, LATER.wall_ms)
+    later = Instant(LATER.mono_s + GONE_REPORTED_S, LATER.wall_ms)
     assert [row["state"] for row in guests.rows(later)] == ["npm-down"]
     again = NpmConversation(bridge, LATER)
     guests.come(NpmPeer("127.0.0.1:5001", again), LATER)

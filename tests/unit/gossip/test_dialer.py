@@ -27,7 +27,7 @@ def named(member, *answers):
 
 async def test_the_known_addresses_stay_while_no_name_server_answers(monkeypatch):
     """They are dropped when a server reports that there is no such name."""
-    monkeypatch.setattr("scuttled.gossip.dialer.LOOK_SOON_S", 0.05)
+    monkeypatch.setattr("scuttled.gossip.dialer.RESOLVE_SOON_S", 0.05)
     a, b = Member(1), Member(2)
     again = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
     async with listening(b) as nursery:
@@ -36,7 +36,7 @@ async def test_the_known_addresses_stay_while_no_name_server_answers(monkeypatch
         await comes_true(lambda: names.asked > 3)
         assert [peer.address for peer in dialled.peers] == [NOWHERE]
         names.answers = [UNKNOWN]
-        await comes_true(lambda: dialled.peers == [dialled.target.nowhere])
+        await comes_true(lambda: dialled.peers == [dialled.target.unresolved])
         assert dialled.reason == "Name or service not known"
         names.answers = [[b.address]]
         await comes_true(lambda: dialled.states == ["up"])

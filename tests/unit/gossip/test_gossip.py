@@ -113,11 +113,11 @@ async def test_a_link_that_was_silent_too_long_takes_no_more_updates():
     """
     async with linked() as (a, b, _):
         (link,) = b.node.links.values()
-        link.heard_at = link.heard_at._replace(mono_s=link.heard_at.mono_s - 11)
+        link.received_at = link.received_at._replace(mono_s=link.received_at.mono_s - 11)
         before = link.updates_in
         a.put("old", b"1")
         await comes_true(lambda: link.ended)
-        assert "silent for 11 s" in link.ended.words
+        assert "silent for 11 s" in link.ended.text
         assert link.updates_in == before
         await comes_true(lambda: b.value("old") == b"1")  # over a new link
         await comes_true(lambda: link not in b.gossip._open)

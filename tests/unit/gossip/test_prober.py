@@ -8,7 +8,7 @@ from support.scenes import NOW, a_node, node_id
 
 from scuttled.environment import Environment
 from scuttled.gossip.admission import ConnectionGate
-from scuttled.gossip.prober import AGAIN_S, FIRST_S, IN_VAIN_S, Prober
+from scuttled.gossip.prober import FIRST_S, INTERVAL_S, UNREACHABLE_RETRY_S, Prober
 from scuttled.membership.membership import Member
 from scuttled.protocol.handshake import Channel, Ends
 from scuttled.protocol.link import Link
@@ -53,8 +53,8 @@ def test_a_peer_that_dialled_us_is_dialled_back_once(offered):
     assert world.prober.next_due(FIRST_S[1]) == [world.link] * (offered != THERE)
     world.offers(THERE)
     assert world.prober.next_due(FIRST_S[1] + 1) == []
-    assert world.prober.next_due(FIRST_S[1] + AGAIN_S[0]) == []
-    assert world.prober.next_due(FIRST_S[1] + AGAIN_S[1] + 1) == [world.link]
+    assert world.prober.next_due(FIRST_S[1] + INTERVAL_S[0]) == []
+    assert world.prober.next_due(FIRST_S[1] + INTERVAL_S[1] + 1) == [world.link]
 
 
 def test_a_probe_goes_to_the_host_of_the_peer_and_the_port_in_its_hello():
@@ -67,7 +67,7 @@ def test_a_probe_goes_to_the_host_of_the_peer_and_the_port_in_its_hello():
         assert world.prober.candidate(world.linked(there=there)) == expected
     for odd in ({"dialled": THERE}, {"local": True}, {"port": 0}, {"features": ()}):
         world.linked(**odd)
-        assert world.prober.next_due(0.0) == world.prober.next_due(10 * AGAIN_S[1]) == [], odd
+        assert world.prober.next_due(0.0) == world.prober.next_due(10 * INTERVAL_S[1]) == [], odd
 
 
 def test_a_peer_that_withdraws_its_address_is_dialled_back_soon():
@@ -78,20 +78,20 @@ def test_a_peer_that_withdraws_its_address_is_dialled_back_soon():
     world.prober.next_due(FIRST_S[1] + 5)
     world.offers("")
     assert world.prober.next_due(FIRST_S[1] + 6) == []
-    assert world.prober.next_due(FIRST_S[1] + 6 + IN_VAIN_S) == [world.link]
+    assert world.prober.next_due(FIRST_S[1] + 6 + UNREACHABLE_RETRY_S) == [world.link]
 
 
 def test_failed_probes_are_repeated_with_growing_pauses():
     """A firewall may have been opened, or a probe lost."""
     world = World()
     world.offers("")
-    tried = [s for s in range(int(5 * AGAIN_S[1])) if world.prober.next_due(float(s))]
+    tried = [s for s in range(int(5 * INTERVAL_S[1])) if world.prober.next_due(float(s))]
     pauses = [later - sooner for sooner, later in itertools.pairwise(tried)]
-    assert pauses[0] <= 1 + IN_VAIN_S
-    soon = [pause for pause in pauses if pause < AGAIN_S[0]]
+    assert pauses[0] <= 1 + UNREACHABLE_RETRY_S
+    soon = [pause for pause in pauses if pause < INTERVAL_S[0]]
     assert soon == sorted(soon)
     assert len(soon) < 10
-    assert max(pauses) <= 1 + AGAIN_S[1]
+    assert max(pauses) <= 1 + INTERVAL_S[1]
 
 
 def test_a_new_link_is_probed_and_the_old_one_forgotten():

@@ -378,7 +378,7 @@ async def test_the_bye_of_the_peer_decides_whether_the_result_is_synced():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(speak, there, features, last)
             result = await replicate(model, here)
-        assert (result.synced, result.reason) == (synced, last.words)
+        assert (result.synced, result.reason) == (synced, last.text)
 
 
 @pytest.mark.parametrize(("features", "code"), [((DONE,), Code.DONE), ((), Code.LEAVING)])

@@ -8,28 +8,28 @@ from scuttled.membership.addresses import (
     CONFIRMED_S,
     OFFERED_MAX,
     Addresses,
-    is_somewhere,
+    is_dialable,
     seen_hosts,
 )
 from scuttled.membership.membership import Member
 from scuttled.protocol.link import Link
 from scuttled.replica.update import Instant
 
-EVERYWHERE = ("0.0.0.0:7960",)
+WILDCARD = ("0.0.0.0:7960",)
 HERE = "127.0.0.1:7960"
 GOOD, NEWER = "192.0.2.1:7960", "192.0.2.2:7960"
 
 
 def confirmed(*addresses):
     """Return Addresses after peers have dialled these, one each second."""
-    found = Addresses("", EVERYWHERE)
+    found = Addresses("", WILDCARD)
     for second, address in enumerate(addresses):
         found.confirm(address, "", float(second))
     return found
 
 
 def test_the_advertised_address_is_offered_or_else_the_confirmed_ones():
-    assert Addresses("", EVERYWHERE).offered() == []
+    assert Addresses("", WILDCARD).offered() == []
     assert Addresses("", (GOOD,)).offered() == []
     assert Addresses().offered() == []
     addresses = confirmed(GOOD, NEWER, GOOD)
@@ -43,8 +43,8 @@ def test_the_advertised_address_is_offered_or_else_the_confirmed_ones():
 def test_a_wildcard_address_has_a_port_and_can_not_be_dialled():
     assert Addresses("", ("unix:/run/gossip",)).port == 0
     assert Addresses("", ("[::]:7961", "0.0.0.0:7961")).port == 7961
-    assert not any(map(is_somewhere, ("", "0.0.0.0:7960", "[::]:7960")))
-    assert is_somewhere(GOOD)
+    assert not any(map(is_dialable, ("", "0.0.0.0:7960", "[::]:7960")))
+    assert is_dialable(GOOD)
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_bounded_number_of_addresses_is_kept_while_they_are_confirmed():
     addresses.confirm(GOOD, "", CONFIRMED_S / 2)
     addresses.expire(CONFIRMED_S + 1, lambda host: True)
     assert addresses.offered() == [GOOD]
-    addresses = Addresses("", EVERYWHERE)
+    addresses = Addresses("", WILDCARD)
     for address, own in ((GOOD, "10.0.0.1"), (NEWER, "10.0.0.2")):  # behind a forwarded port
         addresses.confirm(address, own, 0.0)
     addresses.expire(1.0, lambda host: host == "10.0.0.2")
@@ -94,7 +94,7 @@ def test_a_loopback_address_is_offered_only_while_the_cluster_is_on_this_machine
     for theirs, ours in (("127.0.0.1:7961", HERE), (GOOD, ""), ("what is that", "")):
         other.addresses = (theirs,)
         assert node.addresses.best == ours
-    node.tend(Instant(5.0, WALL + 5000))
+    node.maintain(Instant(5.0, WALL + 5000))
     assert node.members.known[node_id(1)].addresses == ()
 
 

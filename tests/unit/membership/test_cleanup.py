@@ -56,7 +56,7 @@ def tombstones(*nodes):
 
 
 def tombstones_at(node, second):
-    node.tend(at(second))
+    node.maintain(at(second))
     return default(node).tombstones
 
 
@@ -78,7 +78,7 @@ def test_all_members_forget_a_deletion_that_all_have_and_raise_the_floor():
     network.run(10)
     assert one.members.count(WALL) == 3
     assert one.members.cuts == two.members.cuts == {}
-    assert not one.cleanup.is_under_way, "nothing is deleted"
+    assert not one.cleanup.is_in_progress, "nothing is deleted"
     deletion = bury(one)
     network.run(10, from_s=COLLECT_AGE_MS / 1000 - 12)
     assert tombstones(*nodes) == [1, 1, 1], "watchers may be behind"
@@ -101,10 +101,10 @@ def test_deletions_that_have_to_stay_are_rarely_examined():
     bury(one)
     save(one)
     for second in range(30):
-        one.tend(at(second))
+        one.maintain(at(second))
     assert not examined.called, "too young"
     for second in range(100, 400):
-        one.tend(at(second))
+        one.maintain(at(second))
     assert examined.call_count <= 6
     assert tombstones(one) == [1]
 
@@ -115,7 +115,7 @@ def test_a_deletion_stamped_in_the_future_does_not_hold_up_others():
     for number, key, time in ((2, "far", TICKS * 2), (3, "near", TICKS)):
         receive(model, record(key, time, b"", DELETED), by=number)
         model.commit([(source(number), time)])
-    node.tend(at(LATE_S))
+    node.maintain(at(LATE_S))
     assert [grave.slot for grave in model.oldest_tombstones()] == [b"far"]
 
 
@@ -128,7 +128,7 @@ def test_few_models_are_examined_in_one_turn(monkeypatch):
         model.discard("k", WALL)
     left = []
     for second in range(100, 104):
-        node.tend(at(second))
+        node.maintain(at(second))
         left.append(sum(model.tombstones for model in node.user_models()))
     assert left == [4, 2, 0, 0]
 
@@ -141,7 +141,7 @@ def test_a_model_whose_deletions_have_to_stay_holds_up_no_other(monkeypatch):
     put(second, "k")
     second.discard("k", WALL)
     for at_s in range(100, 103):
-        node.tend(at(at_s))
+        node.maintain(at(at_s))
     assert (first.tombstones, second.tombstones) == (1, 0)
 
 
@@ -193,11 +193,11 @@ def test_a_member_that_is_forgotten_or_down_for_long_holds_up_nothing():
     bury(node)
     for number in (2, 3):
         receive_row(node.members, row_key(number), by=number)
-    node.tend(at(100))
+    node.maintain(at(100))
     mark_down(node.members, 2, 3)
     for second, holding in ((101, [2, 3]), (102, [3])):
         assert tombstones_at(node, second) == 1
-        found = node.cleanup.holding_up([DEFAULT_MODEL], WALL + COLLECT_AGE_MS)
+        found = node.cleanup.blocking_members([DEFAULT_MODEL], WALL + COLLECT_AGE_MS)
         assert [member.node_id for member in found] == [node_id(number) for number in holding]
         node.members.forget(node_id(2), WALL)
     node.members.settings = node.members.settings._replace(forget_after_ms=90_000)
@@ -265,8 +265,8 @@ def test_a_query_about_a_state_that_was_replaced_is_dropped():
     linked(one, two).hang_up()
     bury(one)
     for second in range(100, 104):
-        one.tend(at(second))
-    assert one.cleanup.is_under_way
+        one.maintain(at(second))
+    assert one.cleanup.is_in_progress
     default(one).become(default(one).blank())
     bury(one, "later")
     network = NodeNetwork([one, two], [])
@@ -290,7 +290,7 @@ class Cluster(NodeNetwork):
     def live(self, node, lives):
         """Begin that many new lives of a node, and write the same key in each."""
         for _ in range(lives):
-            node.author.live_as(node.author.life + 1)
+            node.author.begin_life(node.author.life + 1)
             write(node, "k", str(node.author.life), self.now.wall_ms)
         node._announce(self.now.wall_ms)
 
@@ -397,7 +397,7 @@ def test_members_that_are_long_gone_leave_nothing_behind():
         rows.commit([(source(number), TICKS + number)])
         node.members.forget(node_id(number), WALL)
     assert (len(rows.clock), rows.tombstones) == (99, 98)
-    node.tend(Instant(1.0, WALL + 2 * LONG_AGO_MS))
+    node.maintain(Instant(1.0, WALL + 2 * LONG_AGO_MS))
     assert (len(rows.clock), rows.tombstones, len(rows.floor)) == (1, 0, 0)
 
 

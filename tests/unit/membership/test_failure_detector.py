@@ -38,7 +38,7 @@ def test_a_death_is_published_within_seconds_by_one_row():
     cluster.kill(3)
     cluster.run(1)
     assert cluster.down(0) == [], "a link may come back"
-    assert cluster.nodes[0].failure_detector.heard_ms(node_id(3)) == last_ms, "for `members`"
+    assert cluster.nodes[0].failure_detector.last_contact_ms(node_id(3)) == last_ms, "for `members`"
     cluster.run(5)
     assert [cluster.down(number) for number in (0, 1, 2)] == [[3]] * 3
     assert cluster.nodes[0].members.model.log.end == rows + 1
@@ -72,7 +72,7 @@ def test_programs_that_come_and_go_change_no_verdict_and_cause_no_queries():
     members = cluster.nodes[0].members
     verdicts = members.verdicts
     assert members.is_down(node_id(1))
-    cluster.nodes[0].failure_detector.met(node_id(9), cluster.now.wall_ms)
+    cluster.nodes[0].failure_detector.on_connected(node_id(9), cluster.now.wall_ms)
     assert members.verdicts == verdicts
 
 

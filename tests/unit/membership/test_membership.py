@@ -119,7 +119,7 @@ def test_a_name_that_two_members_share_is_reported_once():
     node = a_node(1)
     receive_row(node.members, row_key(2), facts(node.settings.name, address="b:1"))
     for second in range(3):
-        node.tend(at(second * 2))
+        node.maintain(at(second * 2))
     assert [w for w in node.notices.warnings if "more than one member" in w] == [
         f"more than one member is named {node.settings.name} (hint: scuttled members)"
     ]
@@ -137,7 +137,7 @@ def test_the_own_row_is_written_only_when_a_fact_changes():
     row = json.loads(members.model.find(row_key(1), WALL).payload)
     assert row == {"name": "me", "address": "", "version": __version__, "life": 1}
     assert not is_written(WALL + 7 * 86_400_000)
-    members.author.live_as(2)
+    members.author.begin_life(2)
     assert is_written(WALL)
     assert is_written(WALL + 1, "new:1", "other:1")
     (known,) = members.known.values()
@@ -152,22 +152,22 @@ def test_a_forgotten_node_that_returns_writes_its_row_again_and_reports_it():
     one, two = a_node(1), a_node(2)
     write(one, "k")
     line = linked(one, two)
-    one.tend(at(1))
+    one.maintain(at(1))
     line.settle()
     line.hang_up()
     two.members.forget(node_id(1), WALL)
     two.accepted(two.members.model)
     assert two.members.count(WALL) == 1
     called = []
-    one.tending.add(lambda: called.append("tend"))
+    one.maintenance.add(lambda: called.append("tend"))
     line = linked(one, two)
     assert called
-    one.tend(at(1.001))
+    one.maintain(at(1.001))
     line.settle()
     assert any("other nodes had forgotten this node" in text for text in one.notices.warnings)
     assert two.members.count(WALL) == 2
     one.notices.clear()
-    one.tend(at(2))
+    one.maintain(at(2))
     assert not one.notices
 
 

@@ -23,7 +23,7 @@ def ids(*numbers):
 def ask(line, **about):
     """Return the answers that the first node gets from the second."""
     inquiry = Inquiry(line.nodes[0].queries, **about)
-    inquiry.pursue(at(0), ids(2))
+    inquiry.advance(at(0), ids(2))
     line.settle()
     return inquiry.answers
 
@@ -34,9 +34,9 @@ def test_every_node_answers_once_over_any_number_of_links_and_in_a_ring():
     settle(lines)
     sent = sum(link.bytes_out for line in lines for link in line.links)
     call = Inquiry(nodes[0].queries)
-    assert call.pursue(at(0), ids(2, 3, 4, 9)) == ids(2, 3, 4, 9)
+    assert call.advance(at(0), ids(2, 3, 4, 9)) == ids(2, 3, 4, 9)
     settle(lines)
-    assert call.pursue(at(0), ids(2, 3, 4, 9)) == ids(9)
+    assert call.advance(at(0), ids(2, 3, 4, 9)) == ids(9)
     assert {answer.life for answer in call.answers.values()} == {1}
     after = sum(link.bytes_out for line in lines for link in line.links)
     assert after - sent < 600, "a few small messages"
@@ -47,10 +47,10 @@ def test_a_query_for_updates_is_answered_once_they_are_on_disk_over_the_present_
     line = linked(one, two)
     write(one, "k")
     cut = Inquiry(one.queries, cut={DEFAULT_MODEL: default(one).clock.copy_times()})
-    cut.pursue(at(0), ids(2))
+    cut.advance(at(0), ids(2))
     line.pass_on(0, 1)
     same = Inquiry(one.queries, digests={DEFAULT_MODEL: default(two).clock_hash()})
-    same.pursue(at(0), ids(2))
+    same.advance(at(0), ids(2))
     line.pass_on(0, 1)
     assert default(two).clock == default(one).clock
     assert cut.answers == {}, "it is there, and not on disk"
@@ -90,19 +90,19 @@ def test_a_query_is_repeated_with_growing_pauses_until_it_is_answered():
     one, two = a_node(1), a_node(2)
     line = linked(one, two)
     call = Inquiry(one.queries)
-    call.pursue(at(0), ids(2))
+    call.advance(at(0), ids(2))
     line.hang_up()
     line = linked(one, two)
-    assert call.pursue(at(0.5), ids(2)) == ids(2)
+    assert call.advance(at(0.5), ids(2)) == ids(2)
     line.settle()
     assert call.answers == {}, "it is too early to ask again"
-    call.pursue(at(1), ids(2))
+    call.advance(at(1), ids(2))
     line.settle(at(1))
-    assert call.pursue(at(1), ids(2)) == []
+    assert call.advance(at(1), ids(2)) == []
     sent = []
     for second in range(200):
         before = one.queries._count
-        call.pursue(at(second), ids(9))
+        call.advance(at(second), ids(9))
         sent += [second] * (one.queries._count - before)
     assert [b - a for a, b in pairwise(sent)] == [4, 8, 16, 30, 30, 30, 30, 30]
 
@@ -111,7 +111,7 @@ def test_late_answers_are_ignored_and_older_peers_get_no_queries():
     line = linked()
     one, link = line.nodes[0], line.links[0]
     call = Inquiry(one.queries)
-    call.pursue(at(0), ids(2))
+    call.advance(at(0), ids(2))
     assert one.queries.waits
     del call
     assert not one.queries.waits
@@ -132,7 +132,7 @@ def test_remembered_queries_are_bounded():
         link.draw(at(0))
     assert len(one.queries._routes) == ROUTES_MAX
     assert len(one.queries._deferred) == DEFERRED_MAX
-    one.tend(at(2))
+    one.maintain(at(2))
     assert len(one.queries._deferred) == 0, "their time is over"
 
 
@@ -142,24 +142,24 @@ def test_waiting_writers_share_one_query_to_members_without_a_link():
     settle(lines, 0.1)
     sent = one.queries._count
     write(one, "k")
-    one.tend(at(1))
+    one.maintain(at(1))
     assert one.queries._count == sent, "no writer waits"
     inquiries = []
     for number in range(100):
         write(one, f"k{number}")
         inquiries.append(one.acknowledgements.want(default(one)))
-    one.tend(at(1))
-    one.tend(at(1.01))
+    one.maintain(at(1))
+    one.maintain(at(1.01))
     assert one.queries._count == sent + 1
     assert node_id(3) not in inquiries[0].answers
     settle(lines, 1.1, 1.2, 1.3)
     assert all(node_id(3) in inquiry.answers for inquiry in inquiries)
     write(one, "later")
     later = one.acknowledgements.want(default(one))
-    one.tend(at(2))
+    one.maintain(at(2))
     assert node_id(3) in inquiries[0].answers, "what was answered still holds"
     assert node_id(3) not in later.answers
     assert one.queries.waits
     del inquiries, later
-    one.tend(at(3))
+    one.maintain(at(3))
     assert not one.queries.waits, "no writer waits any more"

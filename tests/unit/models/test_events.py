@@ -6,7 +6,7 @@ import pytest
 from support.scenes import node_id, pull, receive
 
 from scuttled.errors import DataError, UsageError
-from scuttled.models.events import ANYBODY, Events, Listener, read_cursor
+from scuttled.models.events import ANY_SOURCE, Events, Listener, read_cursor
 from scuttled.replica.change import BYTES
 from scuttled.replica.hlc import Author
 from scuttled.replica.subscription import Follower
@@ -31,9 +31,9 @@ def test_each_event_is_received_once_and_in_order():
     model = some_events()
     listener = Listener(model)
     emit(model, 0, 1, 2)
-    assert listener.has_something()
+    assert listener.has_news()
     assert payloads(listener) == [b"0", b"1", b"2"]
-    assert not listener.has_something()
+    assert not listener.has_news()
     emit(model, 3, name="b")
     assert payloads(listener) == [b"3"]
     assert [(e.name, e.payload) for e in Listener(model, ["b"]).events()] == [("b", b"3")]
@@ -48,7 +48,7 @@ def test_an_event_waits_for_earlier_ones_of_its_source_and_for_the_disk():
         receive(here, update.record)
         assert payloads(listener) == [], "no clock covers it yet"
     here.commit(there.clock.items())
-    assert listener.has_something()
+    assert listener.has_news()
     assert payloads(listener) == [b"first", b"second"]
     here.log.storage.stored, here.log.storage.on_disk.end = True, here.log.end
     emit(there, "theirs")
@@ -56,9 +56,9 @@ def test_an_event_waits_for_earlier_ones_of_its_source_and_for_the_disk():
     here.log.storage.on_disk.end = here.log.end
     emit(here, "mine")
     assert payloads(listener) == [b"theirs"], "what is unsaved holds up only its own source"
-    assert not listener.has_something()
+    assert not listener.has_news()
     here.log.storage.on_disk.end = here.log.end
-    assert listener.has_something()
+    assert listener.has_news()
     assert payloads(listener) == [b"mine"]
 
 
@@ -92,7 +92,7 @@ def test_a_cursor_is_valid_on_any_node_and_after_a_reset():
     whole = here.blank()
     pull(whole, there)
     here.become(whole)
-    assert listener.has_something()
+    assert listener.has_news()
     assert payloads(listener) == [b"3"]
 
 
@@ -108,7 +108,7 @@ def test_a_listener_skips_imported_events_that_it_has_processed():
             assert new.emit(event["name"], event["payload"], event["entry"]) == event["entry"]
     assert new.to_export() == exported, "once is enough"
     assert payloads(Listener(new, heard=listener.heard)) == [b"2"]
-    assert payloads(Listener(new, heard={ANYBODY: 2_000_000 * TICKS_PER_MS})) == []
+    assert payloads(Listener(new, heard={ANY_SOURCE: 2_000_000 * TICKS_PER_MS})) == []
     assert payloads(Listener(new)) == [b"1", b"2"]
     with pytest.raises(DataError, match="expected 40 hexadecimal digits"):
         new.emit("a", "1", "no entry")
@@ -128,13 +128,13 @@ def test_an_invalid_cursor_is_refused(text):
 
 def test_one_call_looks_at_a_bounded_part_of_a_long_history(monkeypatch):
     """The event loop must not wait for a listener, even if it wants other events."""
-    monkeypatch.setattr("scuttled.models.events.LOOKED_AT_MAX", 100)
+    monkeypatch.setattr("scuttled.models.events.SCAN_ENTRIES_MAX", 100)
     monkeypatch.setattr("scuttled.replica.subscription.SCAN_ENTRIES_MAX", 1000)
     model = some_events()
     emit(model, *range(1000))
     emit(model, "at last", name="deploy")
     listener, counts = Listener(model), []
-    while listener.has_something():
+    while listener.has_news():
         counts.append(len(payloads(listener)))
     assert (max(counts), sum(counts)) == (100, 1001)
     listener = Listener(model, ["deploy"])

@@ -158,7 +158,7 @@ def test_a_counter_has_a_sum_for_each_life_and_ignores_invalid_ones():
         change = make_change(b"." + source(n + 2), TEXT if n else JSON, payload)
         receive(counter, stamp(5) + change, by=n + 2)
     assert counter.add(2) == 2
-    counter.author.live_as(2)
+    counter.author.begin_life(2)
     assert counter.add(3) == 5
     assert counter.count == 5 + 2
 

@@ -28,7 +28,7 @@ def test_at_the_limit_writes_are_rejected_and_updates_of_peers_accepted():
     other = node.model_to_write("other", "map")
     node.model_to_write("default", "map")
     put(other, "from a peer", "x" * 100_000)
-    node.tend(at(2))
+    node.maintain(at(2))
     with pytest.raises(StorageError):
         node.model_to_write("default", "map")
 

@@ -32,8 +32,8 @@ from scuttled.models.map import Map
 from scuttled.node import clock_repair
 from scuttled.node.clock_repair import (
     ABOVE_MS,
+    FREED_PER_CALL,
     REPORTS_MAX,
-    SHED_PER_CALL,
     ReplacedStates,
     TakenBack,
     take_back,
@@ -348,7 +348,7 @@ def ahead(*, disk=None):
     node = a_node(1, disk=disk)
     write(node, "k", "ahead", WALL + DAY)
     save(node, disk)
-    node.tend(NOW)
+    node.maintain(NOW)
     assert node.holds_back
     return node
 
@@ -356,7 +356,7 @@ def ahead(*, disk=None):
 def tend(line, *nows):
     for now in nows:
         for node in line.nodes:
-            node.tend(now)
+            node.maintain(now)
         line.settle(now)
 
 
@@ -380,7 +380,7 @@ def test_a_future_is_held_back_and_taken_back_once_a_peers_clock_agrees():
     assert [report.issued for report in one.replaced.taken_back] == [["k"]]
     assert line.links[0].ended.code == Code.AFRESH
     assert not values(default(two))
-    one.tend(ACCEPTED)
+    one.maintain(ACCEPTED)
     assert not one.holds_back
     line = linked(one, two, ACCEPTED)
     assert values(default(two)) == {"k": "later"}
@@ -436,9 +436,9 @@ def test_if_all_nodes_were_ahead_their_clocks_still_cover_what_was_written_befor
 def test_a_future_that_is_over_soon_is_sent_when_its_time_has_come():
     one = a_node(1)
     write(one, "k", "x", WALL + one.settings.max_skew_ms + CATCH_UP_MS + 1000)
-    one.tend(NOW)
+    one.maintain(NOW)
     line = linked(one, a_node(2))
-    one.tend(at(4))
+    one.maintain(at(4))
     line.settle(at(4))
     assert values(default(line.nodes[1])) == {"k": "x"}
 
@@ -448,7 +448,7 @@ def test_nothing_is_taken_back_while_the_peers_clock_differs(off_ms):
     """It agreed when the link came up."""
     one = ahead()
     line = linked(one, a_node(2))
-    line.links[0].pulse.skew_ms, line.links[0].pulse.measured_s = off_ms, 0.0
+    line.links[0].heartbeat.skew_ms, line.links[0].heartbeat.measured_s = off_ms, 0.0
     tend(line, NOW, AGREED)
     assert not one.replaced.taken_back
 
@@ -458,10 +458,10 @@ def test_a_future_is_taken_back_on_disk_as_a_whole_or_not_at_all():
     disk = MemoryDisk(node_id(1))
     one = ahead(disk=disk)
     Line(one, a_node(2)).pass_on(0, 1, 0, 1)  # HELLO and the first messages: nothing is saved
-    one.tend(NOW)
+    one.maintain(NOW)
     write(one, "more")
     under_way = disk.take(one, journal=False)
-    one.tend(AGREED)
+    one.maintain(AGREED)
     assert one.replaced.taken_back
     assert default(one).log.storage.replaced
     disk.write(under_way)
@@ -476,11 +476,11 @@ def test_a_future_is_taken_back_on_disk_as_a_whole_or_not_at_all():
 
 def test_own_leases_are_renewed_after_a_jump_before_they_expire():
     node = a_node(1)
-    node.look_at_clock(NOW, 0.0)
+    node.check_clock(NOW, 0.0)
     default(node).put("k", 1, b"x", WALL, ttl_ms=60_000)
     write(node, "stays", "x")
     later = Instant(1.0, WALL + DAY)
-    node.look_at_clock(later, 1.0)
+    node.check_clock(later, 1.0)
     node.expire(later.wall_ms)
     assert values(default(node), later.wall_ms).keys() == {"k", "stays"}
 
@@ -494,10 +494,10 @@ def test_of_many_reports_the_latest_are_kept():
 
 def test_a_discarded_state_is_freed_in_parts():
     replaced = ReplacedStates()
-    held = dict.fromkeys(range(2 * SHED_PER_CALL + 1))
+    held = dict.fromkeys(range(2 * FREED_PER_CALL + 1))
     replaced.discarded.append(DiscardedState([held], []))
     replaced.free_some()
-    assert len(held) == SHED_PER_CALL + 1
+    assert len(held) == FREED_PER_CALL + 1
     replaced.free_some()
     replaced.free_some()
     assert (held, replaced.discarded) == ({}, [])

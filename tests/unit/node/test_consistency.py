@@ -171,19 +171,19 @@ def test_a_check_and_a_repair_go_on_when_their_link_is_replaced():
     one, two, line = two_nodes()
     check = begun(one)
     line.hang_up()
-    assert not one.verifier.pursue(check)
+    assert not one.verifier.advance(check)
     line = Line(one, two)
     settle(line)
-    assert not one.verifier.pursue(check), "it is asked only now"
+    assert not one.verifier.advance(check), "it is asked only now"
     settle(line)
-    assert one.verifier.pursue(check)
+    assert one.verifier.advance(check)
     assert [finding.state for finding in check.findings] == ["same"]
     damage(one, "k3")
     repair = Repair(one.links, [default(one).name])
-    assert not repair.pursue()
+    assert not repair.advance()
     line.hang_up()
     line = linked(one, two)
-    assert not repair.pursue(), "all is to be sent again"
+    assert not repair.advance(), "all is to be sent again"
     line.pass_time(0, 1)  # acknowledgements are collected
-    assert repair.pursue()
+    assert repair.advance()
     assert checked(line).state == "same"

@@ -45,7 +45,7 @@ def test_changes_that_the_journal_can_not_store_wait_for_the_database():
     """These are a lost entry of the clock, and another life of this node."""
     for change in (
         lambda durability, model: model.disclaim(model.author.source, 1),
-        lambda durability, model: durability.author.live_as(2),
+        lambda durability, model: durability.author.begin_life(2),
     ):
         durability, model, _ = written()
         change(durability, model)
@@ -98,7 +98,7 @@ def test_a_clock_that_fell_is_saved_though_a_higher_one_was_being_written():
     hlc.last, now = 2 * hlc.last, hlc.last
     write(one, "k")
     in_journal = one.durability.for_journal()
-    one.author.live_as(2)
+    one.author.begin_life(2)
     hlc.last = now
     one.durability.hlc_fell()
     one.durability.note_in_journal(in_journal)

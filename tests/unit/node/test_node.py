@@ -26,7 +26,7 @@ from support.scenes import (
 )
 
 from scuttled.errors import DataError, Refused
-from scuttled.node.node import DEFAULT_MODEL, LOOK_S, LOOK_SOON_S, MEMBERS
+from scuttled.node.node import CHECK_S, CHECK_SOON_S, DEFAULT_MODEL, MEMBERS
 from scuttled.protocol.messages import Code
 from scuttled.replica.change import TEXT
 from scuttled.replica.update import Instant
@@ -96,8 +96,8 @@ def test_a_clock_that_is_set_ahead_makes_no_node_forget_the_others():
     node, later = a_node(1, forget_after_ms=10_000), Instant(1.0, WALL + 86_400_000)
     linked(node, a_node(2)).hang_up()
     mark_down(node.members, 2)
-    node.look_at_clock(at(0), 0.0)
-    node.look_at_clock(later, 1.0)
+    node.check_clock(at(0), 0.0)
+    node.check_clock(later, 1.0)
     assert node.members.count(later.wall_ms) == 2
 
 
@@ -231,6 +231,6 @@ def test_a_node_that_collects_deletions_looks_for_more_soon(monkeypatch):
         default(one).discard(key, WALL)
     pauses = []
     for second in (100, 101, 102):
-        one.tend(at(second))
-        pauses.append((default(one).tombstones, one.tend_in_s()))
-    assert pauses == [(2, LOOK_SOON_S), (0, LOOK_SOON_S), (0, LOOK_S)]
+        one.maintain(at(second))
+        pauses.append((default(one).tombstones, one.maintain_in_s()))
+    assert pauses == [(2, CHECK_SOON_S), (0, CHECK_SOON_S), (0, CHECK_S)]

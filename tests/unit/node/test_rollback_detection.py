@@ -26,7 +26,7 @@ from support.scenes import (
 )
 
 from scuttled.models.map import Map
-from scuttled.node.rollback_detection import HEARD_MAX, RollbackDetection
+from scuttled.node.rollback_detection import PEER_LIFE_MAX, RollbackDetection
 from scuttled.node.timekeeping import JUMP_MS
 from scuttled.replica.change import slot_of
 from scuttled.replica.hlc import LIFE_MAX, Author
@@ -158,7 +158,7 @@ def test_a_clock_that_goes_back_a_little_is_no_reset():
     node = site.nodes[0]
     for step_ms in (0, 60_000, 1 - JUMP_MS):
         site.now = Instant(site.now.mono_s, site.now.wall_ms + step_ms)
-        node.look_at_clock(site.now, site.now.mono_s)
+        node.check_clock(site.now, site.now.mono_s)
     site.write("first")
     known = default(node).clock.copy_times()
     site.write("second")
@@ -186,11 +186,11 @@ def test_the_clock_is_lowered_if_a_peer_knows_more_and_links_stay_up():
 
 @pytest.mark.parametrize(
     ("known_life", "life"),
-    [(7, 8), (HEARD_MAX - 1, HEARD_MAX), (HEARD_MAX, 2), (LIFE_MAX, 2)],
+    [(7, 8), (PEER_LIFE_MAX - 1, PEER_LIFE_MAX), (PEER_LIFE_MAX, 2), (LIFE_MAX, 2)],
 )
 def test_the_next_life_is_above_those_that_a_peer_knows(known_life, life):
     """Except if too few lives would be left."""
-    assert LIFE_MAX - HEARD_MAX == 1 << 28
+    assert LIFE_MAX - PEER_LIFE_MAX == 1 << 28
     node = a_node(1)
     known = {node.author.source: node.author.hlc.last + 1, source(1, known_life): 1}
     node.peer_clock(default(node), known, at(1.0))

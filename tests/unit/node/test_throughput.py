@@ -3,7 +3,7 @@
 import pytest
 from support.scenes import a_node, at, linked
 
-from scuttled.node.throughput import JUDGED_S, ThroughputMeter
+from scuttled.node.throughput import ACK_GAP_MAX_S, ThroughputMeter
 from scuttled.protocol.link import SILENCE_S
 
 STEP_S = 0.05
@@ -56,11 +56,11 @@ class SlowLink:
             for link in self.line.links:
                 link.next_timer(now)
                 link.tick(now)
-            if len(self.line.under_way[0]) < 16_384:  # what the stream takes
-                self.line.under_way[0] += self.line.links[0].draw(now)
+            if len(self.line.in_flight[0]) < 16_384:  # what the stream takes
+                self.line.in_flight[0] += self.line.links[0].draw(now)
             most = self.bytes_per_s * STEP_S
             credit = min(credit + most, max(most, 1.0))
-            passed = min(int(credit), len(self.line.under_way[0]))
+            passed = min(int(credit), len(self.line.in_flight[0]))
             credit -= passed
             self.line.deliver(0, now, most=passed)
             self.line.pass_on(1, now=now)
@@ -83,7 +83,9 @@ def test_a_wide_link_limits_no_writer_even_while_its_peer_is_stopped():
     link.run(5, 400)
     assert not link.flow.limited
     assert link.missing <= 100
-    assert JUDGED_S <= SILENCE_S, "a link is judged only by seconds in which its peer was there"
+    assert ACK_GAP_MAX_S <= SILENCE_S, (
+        "a link is judged only by seconds in which its peer was there"
+    )
 
 
 def test_writers_slow_down_to_what_a_narrow_link_carries():
@@ -123,8 +125,8 @@ def test_rates_include_neither_earlier_writes_nor_system_models():
         node.models["m"].append("x")
     meter = ThroughputMeter(node)
     for second in range(5):
-        node.author.live_as(second + 2)
-        node.tend(at(second))  # which writes its row
+        node.author.begin_life(second + 2)
+        node.maintain(at(second))  # which writes its row
         meter.turn(at(second))
     assert set(node.flow_control.flows) <= {"log", "map"}
     assert {flow.total_per_s for flow in node.flow_control.flows.values()} == {0}

@@ -6,9 +6,9 @@ import pytest
 from support.scenes import SKEW_MS, WALL, Line, a_map, a_node, linked, pull, put
 
 from scuttled.node.timekeeping import (
+    CLOCKS_MAX,
     DOUBT_S,
-    HEARD_MAX,
-    HEARD_S,
+    MEASUREMENT_S,
     PLAUSIBLE_MS,
     SETTLE_S,
     Timekeeping,
@@ -78,25 +78,25 @@ def test_clocks_of_linked_peers_are_measured_again_after_a_jump():
     time.look(at(0), 0.0)
     time.look(at(2, WALL + YEAR), 2.0)
     time.note_links(line.links[:1], at(2))
-    assert not time._heard
+    assert not time._clocks
     line.settle(at(3))
     time.note_links(line.links[:1], at(3))
-    assert time._heard
+    assert time._clocks
 
 
 def test_clocks_that_were_measured_long_ago_do_not_count():
     time = ahead(1, 0)
     may_take_back(time, 0)
-    time.note_links(NO_LINKS, at(HEARD_S + 1))
-    assert may_take_back(time, HEARD_S + 1) == [False]
+    time.note_links(NO_LINKS, at(MEASUREMENT_S + 1))
+    assert may_take_back(time, MEASUREMENT_S + 1) == [False]
     time = Timekeeping(SKEW_MS)
     note_clocks(time, 0, 1)
-    time.note_links(NO_LINKS, at(HEARD_S - 1))
+    time.note_links(NO_LINKS, at(MEASUREMENT_S - 1))
     assert time.outlier
-    time.note_links(NO_LINKS, at(HEARD_S + 1))
+    time.note_links(NO_LINKS, at(MEASUREMENT_S + 1))
     assert not time.outlier
-    note_clocks(time, 1, 2 * HEARD_MAX)
-    assert len(time._heard) == HEARD_MAX, "those of strangers are bounded"
+    note_clocks(time, 1, 2 * CLOCKS_MAX)
+    assert len(time._clocks) == CLOCKS_MAX, "those of strangers are bounded"
     note_clocks(time, 1, 0, at_s=1.0)
     assert len(time._agree()) == 1, "and drop no known one"
 
@@ -193,6 +193,6 @@ def test_a_lease_that_time_has_ended_is_not_shown_again(back_ms, leapt, shown, w
 def test_a_node_that_dials_itself_does_not_confirm_its_own_clock():
     node = a_node(1)
     Line(node, node).pass_on(0, 1)
-    assert node.time._heard == {}
+    assert node.time._clocks == {}
     Line(a_node(2), node).pass_on(0, 1)
-    assert len(node.time._heard) == 1
+    assert len(node.time._clocks) == 1

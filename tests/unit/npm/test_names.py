@@ -9,7 +9,7 @@ from support.npm_talk import meet, peer, said, say, updates
 from support.scenes import SKEW_MS, WALL, a_node, default, values
 
 from scuttled.npm.bridge import Bridge
-from scuttled.npm.session import LOOKED_AT_MAX
+from scuttled.npm.session import SCAN_ENTRIES_MAX
 from scuttled.replica.update import Instant, life_of, source_text
 
 
@@ -137,12 +137,12 @@ def test_an_update_from_the_future_is_requested_again():
 @pytest.mark.parametrize("target", ["bucket:app.{many=map,few=map}", "app.many"])
 def test_sync_follows_the_history_of_all_parts(target):
     node = a_node()
-    for part, count in (("many", 2 * LOOKED_AT_MAX), ("few", 1)):
+    for part, count in (("many", 2 * SCAN_ENTRIES_MAX), ("few", 1)):
         node.create(f"app.{part}", "map")
         for n in range(count):
             node.models[f"app.{part}"].fill(f"k{n}".encode(), 1, b"v", WALL)
     messages = said(peer(Bridge(node, target), "Q"))
-    assert messages.index("SYNC") == len(messages) - 1 >= 2 * LOOKED_AT_MAX + 1
+    assert messages.index("SYNC") == len(messages) - 1 >= 2 * SCAN_ENTRIES_MAX + 1
 
 
 @pytest.mark.parametrize("arrived", [True, False])

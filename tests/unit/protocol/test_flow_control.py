@@ -251,8 +251,8 @@ def test_a_bottleneck_is_passed_on_by_other_nodes_and_forgotten_in_a_ring():
 def test_a_peer_without_flow_control_gets_no_rates():
     node = a_node(1)
     link = linked(node, a_node(2)).links[0]
-    assert link.pulse.flow_control is node.flow_control
+    assert link.heartbeat.flow_control is node.flow_control
     node.flow_control.flow("log").allowed = 10
-    link.pulse.flow_control = None  # as after a HELLO without the feature
+    link.heartbeat.flow_control = None  # as after a HELLO without the feature
     link.receive(codec.encode(Ping(1, WALL, b"")), NOW)
     assert codec.encode(Pong(1, WALL)) in link.draw(NOW)

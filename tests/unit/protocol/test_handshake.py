@@ -11,7 +11,7 @@ from scuttled.protocol.handshake import (
     check_hello,
     lies_below,
     replaced,
-    who_resets,
+    resetting_end,
 )
 from scuttled.protocol.messages import ClockMessage, Code
 
@@ -25,7 +25,7 @@ def clock(times, floor=None, members=1, size=0):
 
 def resets(one, two):
     """Which of two resets, as both ends see it."""
-    seen, mirrored = who_resets(one, two), who_resets(two, one)
+    seen, mirrored = resetting_end(one, two), resetting_end(two, one)
     assert (seen, mirrored) in [(None, None), ("i", "peer"), ("peer", "i")]
     return {None: None, "i": "one", "peer": "two"}[seen]
 

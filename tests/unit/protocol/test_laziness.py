@@ -7,7 +7,7 @@ from support.scenes import NOW, Line, a_node, at, default, linked, put, save, va
 from scuttled.protocol import codec
 from scuttled.protocol.exchange import HAVE_DELAY_S, LAZY_S, LAZY_S_MAX
 from scuttled.protocol.messages import PaceMessage
-from scuttled.protocol.session import STILL_S
+from scuttled.protocol.session import CATCH_UP_IDLE_S
 
 
 class Mesh:
@@ -216,7 +216,7 @@ def test_another_link_takes_over_when_the_chosen_one_stalls():
     late.settle(at(mesh.now_s))
     assert late.links[0].exchange.sessions["default"].open
     assert len(values(default(newcomer))) == 0
-    mesh.pass_time(STILL_S + 0.2)
+    mesh.pass_time(CATCH_UP_IDLE_S + 0.2)
     assert len(values(default(newcomer))) == 40
 
 

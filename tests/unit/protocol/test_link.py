@@ -56,7 +56,7 @@ def receive(line, end, *messages, now=NOW):
 def sent(line, end, now=NOW):
     """Return what one end sends now. The other end does not receive it."""
     line.draw(end, now)
-    data, line.under_way[end] = line.under_way[end], b""
+    data, line.in_flight[end] = line.in_flight[end], b""
     return decoded(data)
 
 
@@ -99,12 +99,12 @@ def test_a_link_ends_with_a_goodbye_or_an_error(code, kind):
     write(line.nodes[0], "k")
     line.links[0].close(code, "x" * 5000)
     (last,) = sent(line, 0)
-    assert (type(last), last.code, last.words) == (kind, code, "x" * codec.WORDS_MAX)
+    assert (type(last), last.code, last.text) == (kind, code, "x" * codec.MESSAGE_CHARS_MAX)
     write(line.nodes[0], "j")
     assert line.links[0].draw(NOW) == b""
     receive(line, 1, last, line.nodes[0].hello(NOW))
     receive(line, 1, Bye(99, "unknown code"))
-    assert line.links[1].ended == (code, last.words, True)
+    assert line.links[1].ended == (code, last.text, True)
     line.links[1].tick(at(60.0))
     assert sent(line, 1) == []
 
@@ -123,7 +123,7 @@ def test_a_node_accepts_the_report_that_another_live_node_has_its_id():
         receive(line, 0, twin)
         assert line.nodes[0].duplicate_id == "pick another id"
     line = Line(a_node(1), a_node(2))
-    line.nodes[0].live_elsewhere(node_id(3), WALL)
+    line.nodes[0].change_id(node_id(3), WALL)
     for end, number in ((0, 3), (1, 2)):
         words = f"two live nodes have the id {node_id(number).hex()}"
         receive(line, end, ErrorMessage(Code.TWIN, words))
@@ -135,7 +135,7 @@ def test_a_link_in_its_handshake_ends_when_a_node_takes_another_id():
     line = Line(a_node(1), a_node(2))
     line.pass_on(0)
     line.draw(1)  # its HELLO is under way
-    line.nodes[1].live_elsewhere(node_id(3), WALL)
+    line.nodes[1].change_id(node_id(3), WALL)
     line.deliver(1)
     line.settle()
     assert line.links[1].ended.code == Code.AFRESH
@@ -161,13 +161,13 @@ def test_a_model_that_is_refused_does_not_end_the_link(model, data_type, code, w
     receive(line, 1, ClockMessage(model, data_type, {}, {}, 1))
     (error,) = sent(line, 1)
     assert (error.code, error.model) == (code, model)
-    assert error.words.startswith(words)
+    assert error.text.startswith(words)
     receive(line, 0, error)
     receive(line, 1, Delta(model, 1, [], 1, None), Have(model, 1, {}, 1), Have("unknown", 1, {}, 1))
     write(line.nodes[0], "k")
     line.settle()
     assert line.up
-    assert line.links[1].exchange.stopped == {model: error.words}
+    assert line.links[1].exchange.stopped == {model: error.text}
     assert values(default(line.nodes[1])) == ({} if model == "default" else {"k": "v"})
 
 
@@ -229,7 +229,7 @@ def test_one_draw_is_bounded_and_a_large_model_does_not_delay_a_small_one():
         for end in (0, 1):
             data = line.links[end].draw(NOW)
             largest = max(largest, len(data))
-            line.under_way[end] += data
+            line.in_flight[end] += data
             line.deliver(end)
         draws += 1
         if draws == 4:
@@ -259,7 +259,7 @@ def test_a_link_to_a_peer_that_reads_no_answers_is_closed_without_an_exception()
     while line.nodes[1].verifier.step():
         pass
     line.links[1].tick(at(4.0))
-    assert line.links[1].ended.words == "the peer reads no data: 64 messages are waiting"
+    assert line.links[1].ended.text == "the peer reads no data: 64 messages are waiting"
     assert isinstance(sent(line, 1, at(4.0))[-1], ErrorMessage)
 
 
@@ -298,7 +298,7 @@ def test_a_ping_on_an_idle_link_measures_the_round_trip():
     (pong,) = sent(line, 1, at(6.2))
     receive(line, 0, pong, now=at(6.5))
     receive(line, 0, Pong(1, 1), now=at(6.6))  # not an answer to our PING
-    assert line.links[0].pulse.rtt_s == pytest.approx(0.5)
+    assert line.links[0].heartbeat.rtt_s == pytest.approx(0.5)
     assert line.links[0].exchange.sessions["default"].flight.stall_s == progress.STALL_S + 1.0
 
 
@@ -398,7 +398,7 @@ def test_a_node_goes_on_without_a_place_in_the_table_of_members():
     node = a_node(1)
     fill(node.members.model, 10, 60)
     node.note_lost_storage(2, WALL)
-    node.tend(at(100.0))
+    node.maintain(at(100.0))
     node.stop(WALL)
     write(node, "k")
     assert values(default(linked(node, a_node(3)).nodes[1])) == {"k": "v"}

@@ -49,7 +49,7 @@ def test_a_timestamp_is_the_wall_clock_or_above_all_that_was_written_or_accepted
     assert [hlc.next(1000) for _ in range(5000)] == [1000 * TICKS_PER_MS + n for n in range(5000)]
     hlc.observe(9000 * TICKS_PER_MS)
     hlc.observe(5)
-    author.live_as(2)
+    author.begin_life(2)
     assert author.source != first
     assert author.hlc.next(0) == 9000 * TICKS_PER_MS + 1
 

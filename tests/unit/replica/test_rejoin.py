@@ -36,7 +36,7 @@ from scuttled.errors import RemoteProtocolError
 from scuttled.node.node import MEMBERS
 from scuttled.node.throughput import ThroughputMeter
 from scuttled.protocol.messages import Code, Have, Reset
-from scuttled.protocol.session import STILL_S, Session
+from scuttled.protocol.session import CATCH_UP_IDLE_S, Session
 from scuttled.replica import sources
 from scuttled.replica.change import CLEAR, slot_of
 from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, NAMED_MAX, Rejoin, Rejoined, rejoin
@@ -369,7 +369,7 @@ def test_a_new_node_takes_over_all_models_and_reports_one_line():
     assert state(default(one)) == state(default(two)) == state(default(three))
     assert default(one).floor == default(two).floor
     assert not one.replaced.resets
-    one.tend(NOW)
+    one.maintain(NOW)
     assert one.notices.warnings == []
     assert one.notices.news == [
         "took over the initial state from n2: default (2 updates), more (1 updates)"
@@ -384,14 +384,16 @@ def test_updates_in_flight_to_a_new_node_do_not_restore_deleted_keys():
     third, line = Line(one, three), Line(one, two)
     third.pass_on(0, 1, 0)  # now three has our clock, of nothing
     third.draw(1)  # the entries and their commit, under way
-    assert third.under_way[1]
+    assert third.in_flight[1]
     default(two).floor.merge(default(three).clock.items())
     default(two).commit(default(three).clock.items())
     above(two, "k")
     line.settle()
-    line.pass_time(0, STILL_S + 0.2)  # until then it is three that is to bring what one lacks
+    line.pass_time(
+        0, CATCH_UP_IDLE_S + 0.2
+    )  # until then it is three that is to bring what one lacks
     assert values(default(one)) == {"k": "peer's"}
-    third.deliver(1, at(STILL_S + 0.2))
+    third.deliver(1, at(CATCH_UP_IDLE_S + 0.2))
     assert values(default(one)) == {"k": "peer's"}
     assert default(one).clock == default(two).clock
     assert third.up

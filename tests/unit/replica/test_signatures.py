@@ -54,7 +54,7 @@ def refused(model, run):
 
 def test_a_signed_update_is_passed_on_unchanged_by_all_nodes():
     one, two, three, other = a_map(1), a_map(2), a_map(3), unsigned()
-    one.author.live_as(7)
+    one.author.begin_life(7)
     one.set("k", {"n": 1})
     for here, there in ((two, one), (other, two), (three, other)):
         here.receive([only(there)], LIMIT)

@@ -7,13 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
-from scuttled.runtime.signals import HEEDED, Signals, StopAsked
+from scuttled.runtime.signals import HANDLED, Signals, StopAsked
 
 HUP, INT, TERM = signal.SIGHUP, signal.SIGINT, signal.SIGTERM
 
 
 def actions():
-    return {number: signal.getsignal(number) for number in HEEDED}
+    return {number: signal.getsignal(number) for number in HANDLED}
 
 
 @pytest.fixture(autouse=True)

@@ -16,7 +16,7 @@ from scuttled.protocol.messages import Code
 from scuttled.replica.update import Instant
 from scuttled.runtime import wakeup as turns
 from scuttled.runtime.wakeup import InlineBatch, PromptWakeup, ShortWaits, Wakeup
-from scuttled.transport.stream_io import AT_ONCE_BYTES, PARTING_S, LinkTimer, StreamWriter
+from scuttled.transport.stream_io import AT_ONCE_BYTES, CLOSING_S, LinkTimer, StreamWriter
 
 
 async def test_a_ring_before_or_during_a_wait_ends_it_once():
@@ -111,7 +111,7 @@ async def test_a_short_wait_delays_no_other_task(monkeypatch):
         with monkeypatch.context() as changed:
             changed.setattr("scuttled.runtime.wakeup.READERS_MAX", -1)
             assert not waits.is_readable(ours.fileno()), "it would cost more than it saves"
-        waits._again_s = 0.0
+        waits._retry_s = 0.0
         event.send(b"x")
         assert not waits.is_readable(ours.fileno()), "there is something for trio, too"
 
@@ -310,4 +310,4 @@ async def test_a_link_that_ends_in_a_turn_has_a_second_for_its_last_messages():
         await wakeup.wait()
         began_s = trio.current_time()
         await trio.sleep_forever()
-    assert trio.current_time() - began_s == PARTING_S
+    assert trio.current_time() - began_s == CLOSING_S

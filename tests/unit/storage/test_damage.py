@@ -223,15 +223,15 @@ def test_damage_of_the_journal_counts_until_a_start_has_taken_another_life(tmp_p
 def test_a_database_that_can_not_be_reached_is_not_damaged(tmp_path, monkeypatch):
     home = tmp_path / "home"
     storage = opened(home)
-    storage.look_at_files()  # once a second
+    storage.check_files()  # once a second
     home.rename(tmp_path / "elsewhere")
     home.write_bytes(b"no directory")
     with pytest.raises(StorageError, match="can't look at") as caught:
-        storage.look_at_files()
+        storage.check_files()
     assert not isinstance(caught.value, Damaged)
     monkeypatch.setattr(os, "fstatvfs", Mock(side_effect=OSError(ESTALE, "Stale file handle")))
     with pytest.raises(StorageError, match="Stale file handle"):
-        storage.look_at_files()
+        storage.check_files()
     monkeypatch.undo()
     (tmp_path / "state" / FILE).mkdir(parents=True)
     with pytest.raises(StorageError, match=r"can't open .*scuttled\.db: unable to open") as caught:

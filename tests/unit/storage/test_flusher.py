@@ -15,7 +15,7 @@ from scuttled.errors import StorageError
 from scuttled.replica.update import Instant
 from scuttled.simulation.machine import VirtualWorker
 from scuttled.storage.errors import DiskError, Full, Locked
-from scuttled.storage.flusher import ANEW_S, Flusher, SmallFiles
+from scuttled.storage.flusher import REPLACE_INTERVAL_S, Flusher, SmallFiles
 from scuttled.storage.journal import Journal
 from scuttled.storage.storage import Damaged, Storage
 
@@ -128,9 +128,9 @@ async def test_a_database_that_has_to_wait_is_looked_at_once_a_second(tmp_path, 
     async with running(tmp_path) as (node, _):
         await trio.sleep(1.1)
         looks = Mock(side_effect=[None] * 10)
-        monkeypatch.setattr(Storage, "look_at_files", looks)
+        monkeypatch.setattr(Storage, "check_files", looks)
         with node.durability.as_one(["other"]):
-            node.author.live_as(2)
+            node.author.begin_life(2)
             write(node, "k")
             await trio.sleep(5)
     assert looks.call_count <= 6
@@ -141,7 +141,7 @@ async def test_a_damaged_database_is_replaced_once_in_ten_seconds(tmp_path, monk
     async with running(tmp_path) as (node, _):
         write(node, "k")
         for expected in (1, 2):
-            await trio.sleep(0.95 * ANEW_S)
+            await trio.sleep(0.95 * REPLACE_INTERVAL_S)
             assert len([*tmp_path.glob("scuttled.db.damaged-*Z")]) == expected
             assert node.durability.failing
 

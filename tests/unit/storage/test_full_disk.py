@@ -36,7 +36,7 @@ def save(node, storage):
 def add_until_full(node, storage, size, together):
     """Save values of `size` bytes, `together` in each transaction. Returns their number."""
     count = 0
-    while storage.look_for_room() > size * together:
+    while storage.measure_space() > size * together:
         for _ in range(together):
             put(default(node), f"{count}", "x" * size)
             count += 1
@@ -53,7 +53,7 @@ def test_deletions_make_room_on_a_volume_that_is_full_of_keys(small, size, toget
     assert save(node, storage)
     default(node).discard_all([str(number) for number in range(count)], WALL)
     assert save(node, storage)
-    storage.look_for_room()
+    storage.measure_space()
     if storage.wants_shrinking:
         storage.shrink()
     assert add_until_full(node, storage, size, together) * size > MIB / 2
@@ -69,7 +69,7 @@ def test_a_volume_that_other_files_fill_takes_deletions_and_starts(small):
     assert save(node, storage)
     storage.empty_log()
     filler = fill(small)
-    assert not storage.look_for_room()
+    assert not storage.measure_space()
     default(node).discard("1", WALL)
     assert save(node, storage)
     put(default(node), "large", "x" * 200_000)
@@ -87,7 +87,7 @@ def test_a_volume_that_other_files_fill_takes_deletions_and_starts(small):
     default(node).discard("3", WALL)
     assert save(node, storage)
     filler.unlink()
-    assert storage.look_for_room()
+    assert storage.measure_space()
     put(default(node), "large", "x" * 200_000)
     assert save(node, storage)
 
@@ -104,7 +104,7 @@ def test_a_new_identity_on_a_full_volume_is_saved_once_there_is_room(small):
     assert (begun_as.node_id, storage.marked) == (node_id(7), True)
     node = begun(storage)
     node.author.node_id = begun_as.node_id
-    node.author.live_as(begun_as.life)
+    node.author.begin_life(begun_as.life)
     put(default(node), "k")
     assert not save(node, storage)
     filler.unlink()

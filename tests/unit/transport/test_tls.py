@@ -65,17 +65,17 @@ async def test_each_end_learns_the_key_of_the_other_even_if_it_was_renewed_durin
 
 
 # Its key is in the source, so anybody can sign with it.
-ANYBODY = Held(common_issuer().x509, _ISSUER_KEY)
+ANY_SOURCE = Held(common_issuer().x509, _ISSUER_KEY)
 
 
 def below(name):
     """A certificate whose CA was signed with the public key of the common issuer."""
-    ca = certificate(name, by=ANYBODY, ca=True)
+    ca = certificate(name, by=ANY_SOURCE, ca=True)
     return certificate("b", by=ca), ca
 
 
 FORGED = "a CA in its chain may not issue certificates for other CAs"
-UNKNOWN_CA = certificate("b", ca=True, key=ANYBODY.key)
+UNKNOWN_CA = certificate("b", ca=True, key=ANY_SOURCE.key)
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ REJECTED = "rejects our certificate"
         (FOREIGN, OTHERS, REJECTED, "not issued by a CA in tls.ca ('Others')"),
         (below("Anybody"), FLEET, FORGED, REJECTED),
         (below("Fleet"), FLEET, "it was not signed by the CA that it names", REJECTED),
-        ([certificate("b", by=ANYBODY)], FLEET, "neither that of a node nor", "broken"),
+        ([certificate("b", by=ANY_SOURCE)], FLEET, "neither that of a node nor", "broken"),
     ],
 )
 async def test_both_ends_report_the_certificate_of_an_unknown_ca(tmp_path, chain, ca, in_a, in_b):

@@ -63,7 +63,7 @@ def expel(node, other):
 def test_invited_nodes_are_members_for_all_until_they_are_expelled():
     a, b, c, d = keyed(4)
     assert a.members() == keys(a)
-    assert a.trust.stands_alone
+    assert a.trust.is_standalone
     assert f"n1 does not know the key {b.key.hex()[:16]} of n2" in a.why_not(b)
     a.invites(b)
     share_all(a, b)
@@ -216,7 +216,7 @@ def test_an_invalid_certificate_or_one_without_a_proof_ends_the_link():
         channel = certified(b, **changes)._replace(key=b"")
         link = Link(a.node, dialled="", now=NOW, channel=channel)
         link.receive(encode(hello(b)), NOW)
-        assert (link.ended.code, link.ended.words) == (Code.CERTIFICATE, words)
+        assert (link.ended.code, link.ended.text) == (Code.CERTIFICATE, words)
 
 
 def test_a_node_proves_by_its_key_that_a_certificate_is_its_own():

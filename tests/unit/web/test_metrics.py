@@ -2,11 +2,11 @@
 
 import trio
 
-from scuttled.web.metrics import PAUSE_LOOK_S, Metrics
+from scuttled.web.metrics import PAUSE_SAMPLE_S, Metrics
 
 
 async def test_delays_of_the_event_loop_are_measured_all_the_time():
     metrics = Metrics()
-    with trio.move_on_after(10.5 * PAUSE_LOOK_S):
+    with trio.move_on_after(10.5 * PAUSE_SAMPLE_S):
         await metrics.keep_measuring()
     assert sum(metrics._pauses.counts) == 10
