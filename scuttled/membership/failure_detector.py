@@ -157,11 +157,9 @@ class FailureDetector:
         """Return whether to begin a round. If not, determine when to look again."""
         if now.mono_s < self._due_s:
             return False
-        heard_s = self._queries.other_round_s
-        if (
-            now.mono_s - heard_s < OTHER_ROUND_S
-        ):  # the result of another node's round will be here soon
-            self._due_s = heard_s + OTHER_ROUND_S + self._part * SPREAD_S
+        other_s = self._queries.other_round_s
+        if now.mono_s - other_s < OTHER_ROUND_S:  # the result of that round will be here soon
+            self._due_s = other_s + OTHER_ROUND_S + self._part * SPREAD_S
             return False
         # Another node may have run a round meanwhile, and found everything that there was to find.
         members = self._members
@@ -172,9 +170,9 @@ class FailureDetector:
             if not members.is_down(node_id)
         }
         is_called_down = members.is_down(members.author.node_id)
-        if self._lost or is_called_down or now.mono_s - heard_s >= ROUND_EVERY_S:
+        if self._lost or is_called_down or now.mono_s - other_s >= ROUND_EVERY_S:
             return True
-        self._due_s = heard_s + ROUND_EVERY_S * (1 + self._part)
+        self._due_s = other_s + ROUND_EVERY_S * (1 + self._part)
         return False
 
     def _judge(self, missing: Iterable[NodeId], now: Instant) -> None:
