@@ -135,6 +135,8 @@ def test_one_model_of_an_export_of_all_can_be_imported(fleet):
     assert other.text("ls") == "", "nothing is written before that"
     words = "--prefix requires a map, but model 'tags' is a set"
     assert one.fails(1, "-m", "tags", "export", "--prefix", "a") == f"scuttled: {words}\n"
+    header = one.json("export", "--all-models", "--prefix", "a")[0]
+    assert header["models"] == 2, "a prefix leaves out the set"
 
 
 def test_only_an_unused_or_replaced_model_gets_the_ttl_of_the_file(fleet):

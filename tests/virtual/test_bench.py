@@ -55,6 +55,7 @@ def test_members_that_do_not_answer_are_reported_and_the_model_is_dropped(fleet)
     b.pause()
     said = a.fails(75, "bench", "converge", "-n", "3", "--timeout", "300ms")
     assert "b (linked, not acknowledged) will receive it later" in said
+    assert "not acknowledged" in a.fails(75, "bench", "catch-up", "-n", "3", "--timeout", "300ms")
     assert models(a) == []
     b.resume()
     b.kill9()

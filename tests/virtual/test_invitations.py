@@ -171,3 +171,11 @@ def test_a_joining_node_sends_its_secret_to_the_inviter_only(fleet):
     b.cli("join", line)
     assert read_line(line).secret in sent
     assert b.ask("status")["peers_up"] == 1
+
+
+def test_an_invitation_stays_valid_when_its_issuer_restarts(fleet):
+    a, b = fleet.daemon("a"), fleet.daemon("b")
+    line = _invite(a)
+    a.restart()
+    b.cli("join", line)
+    b.wait("--peers", "1")

@@ -76,7 +76,8 @@ def test_hints_name_the_directory_and_the_files_of_others_are_kept(cert, tmp_pat
     (tmp_path / "web1.crt.new").write_text("of another program")
     assert cert("issue", "web1").code == 0
     assert (tmp_path / "web1.crt.new").read_text() == "of another program"
-    cert("ca", "--dir", "my certs")
+    done = cert("ca", "--dir", "my certs")
+    assert done.err == "hint: scuttled cert issue NAME --dir 'my certs', for each machine\n"
     done = cert("issue", "web1", "--renew", "--dir", "my certs")
     assert done.code == 66
     assert done.err.endswith("\nhint: scuttled cert issue web1 --dir 'my certs'\n")

@@ -252,3 +252,19 @@ def test_top_in_a_pipe_writes_a_line_with_the_time(daemon, scuttled, monkeypatch
     monkeypatch.setattr(time, "time", lambda: MS / 1000)
     [found] = scuttled("top", "-n", "1", "-j").objects
     assert (found["time"], found["time_ms"]) == ("2026-11-23T02:21:01.123Z", MS)
+
+
+def test_status_shows_how_long_ago_a_model_was_reset(daemon, on_terminal, monkeypatch):
+    monkeypatch.setattr(time, "time", lambda: MS / 1000 + 90.5)
+    daemon.answers["status"] = ok(**STATUS)
+    lines = on_terminal("status")
+    assert "reset    1m 30s ago: model default was reset to the state of db1" in lines
+
+
+@pytest.mark.parametrize("reachable", [True, False])
+def test_invite_warns_if_other_machines_cannot_reach_the_daemon(daemon, scuttled, reachable):
+    daemon.answers["invite"] = ok(line="scuttled-A", addresses=["a:7960"], reachable=reachable)
+    done = scuttled("invite")
+    assert done.out == b"scuttled-A\n"
+    assert ("--join scuttled-A" in done.err) is reachable
+    assert ("listens only on a:7960" in done.err) is not reachable

@@ -376,3 +376,11 @@ def test_a_user_without_a_daemon_checks_the_state_of_the_service(tmp_path, monke
     assert CheckContext.of(settings, "").config.data == service
     own.mkdir(parents=True)
     assert CheckContext.of(settings, "").config.data == own
+
+
+def test_a_terminal_shows_a_hint_below_each_check_that_has_one(scuttled, monkeypatch):
+    found = [Symptom("disk", "ok", "fine"), Symptom("clock", "warn", "late", "date")]
+    monkeypatch.setattr(machine, "CHECKS", [lambda context: found])
+    monkeypatch.setattr(network, "CHECKS", [])
+    monkeypatch.setenv("SCUTTLED_OUTPUT", "table")
+    assert scuttled("doctor").out == b"ok   disk: fine\nwarn clock: late\n     hint: date\n"

@@ -109,6 +109,16 @@ def test_a_peer_that_accepted_an_invitation_is_saved(peers, tmp_path, origin):
     assert read_peers(tmp_path) == [ONE]
 
 
+def test_an_inviter_that_cannot_be_saved_is_logged(peers, caplog, monkeypatch):
+    peers._files.error = StorageError("the disk is full")
+    peers.dialer.on_joined(peers.dialer.add(ONE, INVITED), Peer(ONE, ONE))
+    assert f"{ONE} will not be dialled after a restart: the disk is full" in caplog.text
+    target = peers.dialer.add(TWO, INVITED)
+    monkeypatch.setattr(peering, "TARGETS_MAX", 0)
+    peers.dialer.on_joined(target, Peer(TWO, TWO))
+    assert f"{TWO} will not be dialled after a restart: too many" in caplog.text
+
+
 def test_the_memory_of_invitations_is_bounded(monkeypatch, invited):
     monkeypatch.setattr(peering, "TARGETS_MAX", 3)
     peers, invitation = invited

@@ -108,6 +108,9 @@ async def test_a_failed_file_is_a_problem_until_it_is_written(programs, tmp_path
         assert (problem.words, problem.hint) == ("render /d: no key", "set it")
         output(False, '{"v":1,"path":"/d","result":"written"}')
         assert rules.problems() == []
+        output(True, "a warning")
+        output(False, '{"v":1,"code":1}')
+        assert rules.problems() == [], "only an error on stderr ends a rule"
         output(True, '{"v":1,"code":69,"message":"needs the extra","hint":"pip"}')
         assert [problem.hint for problem in rules.problems()] == ["pip"]
         output(False, json.dumps({**failed, "code": 73, "hint": ""}))

@@ -136,3 +136,14 @@ def test_a_node_that_missed_its_own_timers_starts_the_round_again():
     assert cluster.down(0) == [], "no node had the time to answer"
     cluster.run(SILENT_S + 2)
     assert cluster.down(0) == [2]
+
+
+def test_a_node_that_stays_down_keeps_its_verdict_in_later_rounds():
+    cluster = Cluster(4, *RING)
+    cluster.kill(3)
+    cluster.run(6)
+    verdict = cluster.nodes[0].members.verdicts[node_id(3)]
+    cluster.kill(1)
+    cluster.run(6)
+    assert cluster.down(0) == [1, 3]
+    assert cluster.nodes[0].members.verdicts[node_id(3)] == verdict

@@ -91,6 +91,13 @@ def test_a_log_of_replaced_updates_is_compacted_and_restored():
     assert again.count(1).timestamp > TICKS * 2
 
 
+def test_a_write_after_a_restart_outranks_everything_that_the_saved_clock_covers():
+    """Also if the update with that timestamp is no longer held (I1)."""
+    model = a_map()
+    model.commit([(source(2), TICKS * 2)])
+    assert put(restore(a_map(), model), "k").timestamp > TICKS * 2
+
+
 def test_updates_above_the_limit_are_left_out_and_reported():
     model = a_map()
     records = [record("a", 5), record("b", 9), record("d", 6), record("c", 7)]

@@ -192,6 +192,7 @@ def test_a_new_database_is_used_once_it_has_its_identity(tmp_path, monkeypatch):
 
 def test_a_kill_while_a_database_is_set_aside_leaves_none_without_its_log(tmp_path, monkeypatch):
     directory = Directory(tmp_path)
+    assert directory.set_aside(WALL) is None, "there is no database yet"
     for suffix in COMPANIONS:
         (tmp_path / f"{FILE}{suffix}").touch()
     rename = Mock(wraps=os.rename, side_effect=[DEFAULT, KeyboardInterrupt])

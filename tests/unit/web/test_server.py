@@ -54,6 +54,7 @@ async def test_an_answer_to_head_has_the_length_and_no_body():
     await connection.send(text_answer("long"))
     answer = await client.receive_some()
     assert b"content-length: 4\r\n" in answer
+    assert b"content-type: text/plain" in answer
     assert answer.endswith(b"\r\n\r\n")
 
 
