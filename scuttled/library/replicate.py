@@ -414,9 +414,8 @@ class _ModelHost(Host[Link]):
     def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
         author = model.author
         if times.get(author.source, 0) > model.clock[author.source]:
-            author.begin_life(
-                author.life + 1
-            )  # the peer knows updates that this author has lost (I5)
+            # The peer knows updates that this author has lost (I5).
+            author.begin_life(author.life + 1)
 
     def delta_merged(
         self, link: Link, model: Scuttlebutt, delta: Delta, received: Received

@@ -326,9 +326,8 @@ class Node(Host[Link]):
                 self.notices.warn(FORGOTTEN)
             self._announce(now.wall_ms)
             members.forget_ghosts(now.wall_ms)
-            if (
-                abs(now.wall_ms - self._pruned_ms) >= PRUNE_INTERVAL_MS
-            ):  # the clock may have been ahead
+            # The difference is negative if the clock was ahead.
+            if abs(now.wall_ms - self._pruned_ms) >= PRUNE_INTERVAL_MS:
                 self._pruned_ms = now.wall_ms
                 members.remove_old(now.wall_ms)
             for name in members.new_namesakes():
