@@ -310,6 +310,7 @@ class _Changes:
         self.form = settings.form
         self.limit = 1 if options["once"] else options["number"]
         self.seen = 0  # changes that were handled, without rows about the stream itself
+        self.has_begun = False  # True once the first row is being handled
         self.code = 0  # exit code of the last run of CMD
         self.is_behind = False  # True while the cursor could not be saved
         # The clock that was last written as text, and the text.
@@ -332,7 +333,6 @@ class _Changes:
         until = None if for_s is None else time.monotonic() + for_s
         reconnect = not self.options["no_reconnect"]
         handle = self._run_commands if self.settings.argv else self._write_lines
-        was_saved = False
         with self.noted.named(), self.signals.installed():
             try:
                 for part in parts(
@@ -341,10 +341,6 @@ class _Changes:
                     if part is None:
                         self._note()
                     elif part.rows:
-                        if not was_saved:
-                            # A command whose position can't be saved would run again at each start.
-                            self._note(first=True)
-                            was_saved = True
                         handle(self._positions(part))
                     else:  # only the clock rose, and everything that it covers is handled
                         self.position = self.position.covering(part.clock)
@@ -374,6 +370,10 @@ class _Changes:
             if is_start:  # the row only provides the cursor
                 self.position = position
                 continue
+            if not self.has_begun:
+                # A command whose position can't be saved would run again at each start.
+                self._note(first=True)
+                self.has_begun = True
             yield row, position
             if row.op in CHANGES:
                 self.seen += 1

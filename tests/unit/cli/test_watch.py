@@ -89,6 +89,17 @@ def test_a_resumed_watch_sends_its_cursor_and_clock(daemon, scuttled, tmp_path):
     assert CursorFile(str(file)).read() == "c1", "after a reset the clock begins again"
 
 
+def test_a_new_cursor_file_has_a_cursor_as_soon_as_it_exists(
+    daemon, scuttled, tmp_path, monkeypatch
+):
+    """After a kill, an empty file would mean "from now on", and changes would be skipped."""
+    saved = []
+    monkeypatch.setattr(CursorFile, "begin", lambda _, cursor: saved.append(cursor))
+    daemon.answers["watch"] = lambda request: [{"rows": [LIVE, row(1)]}]
+    scuttled("watch", "-n", "1", "--cursor-file", str(tmp_path / "cursor"))
+    assert saved == ["c5", "c1"]
+
+
 def test_only_the_last_json_cursor_of_a_frame_has_the_clock(daemon, scuttled):
     daemon.answers["watch"] = lambda request: [{"rows": [row(1), row(2)], "clock": CLOCKS}]
     one, two = scuttled("watch", "-j", "-n", "2").objects
