@@ -40,7 +40,7 @@ def test_only_the_owner_can_read_keys_and_nothing_is_overwritten(cert, tmp_path,
     before = {path: path.read_bytes() for path in tmp_path.iterdir()}
     done = cert("ca") if gone.startswith("ca") else cert("issue", "web1")
     assert done.code == 73
-    assert " already exists" in done.err
+    assert " already exists\nhint: " in done.err
     assert "--renew" not in done.err, "that needs both files"
     assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
 

@@ -268,3 +268,14 @@ def test_invite_warns_if_other_machines_cannot_reach_the_daemon(daemon, scuttled
     assert done.out == b"scuttled-A\n"
     assert ("--join scuttled-A" in done.err) is reachable
     assert ("listens only on a:7960" in done.err) is not reachable
+
+
+def test_status_shows_what_writers_want_without_a_limit(daemon, on_terminal):
+    flow = [{"wanted_per_s": rate, "allowed_per_s": None} for rate in (1.0, 2.5)]
+    daemon.answers["status"] = ok(**STATUS, flow=flow)
+    assert "flow     writers want 3.5 updates/s, no limit" in on_terminal("status")
+
+
+def test_a_line_of_top_has_the_lag_of_the_slowest_peer(daemon, scuttled):
+    daemon.answers["status"] = ok(**STATUS | {"links": [PEER | {"lag": 7}, NEVER]})
+    assert scuttled("top", "-n", "1", "-j").objects[0]["lag"] == 7

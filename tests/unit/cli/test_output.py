@@ -89,3 +89,7 @@ def test_a_progress_bar_is_shown_only_on_a_terminal_after_a_while(monkeypatch):
             clock.return_value = after_s
             assert list(bar.over([b"12345", b"67890"])) == [b"12345", b"67890"]
         assert (stderr.getvalue() != "", "importing" in stderr.getvalue()) == (has_bar, has_bar)
+
+
+def test_json_escapes_an_invisible_character_above_u_ffff_as_a_surrogate_pair():
+    assert formatting.json_safe('"\U000e0041"') == r'"\udb40\udc41"'

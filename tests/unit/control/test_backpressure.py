@@ -133,3 +133,11 @@ def test_status_shows_the_rates_and_a_node_with_waiting_requests_asks_for_a_high
     assert flows["events"].held
     flows["events"].turn(100, 100, 1)
     assert flows["events"].wanted == 200
+
+
+def test_waiting_requests_pass_when_the_limit_ends():
+    bucket = gate(1)
+    *_, last = [Turn(bucket, EMIT, at(0)) for _ in range(50)]
+    assert last.wait_s(at(0.1)) > 0
+    bucket.type_flow.allowed = inf
+    assert last.wait_s(at(0.1)) == 0

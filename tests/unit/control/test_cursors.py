@@ -277,6 +277,17 @@ def test_only_a_forgotten_deletion_that_was_not_sent_gives_a_reset(pair):
     assert reader.move(b) == [forgotten, ("set", "b", "v"), ("live",)]
 
 
+def test_a_position_of_another_node_says_nothing_about_forgotten_deletions(pair):
+    a, b, reader = pair
+    for _ in range(9):  # so that positions on b are higher than those on a
+        write(b, "b")
+    default(b).discard("b", WALL)
+    sync(a, b)
+    assert reader.read() == [("del", "b")]
+    collect(default(b))
+    assert reader.move(b) == []
+
+
 def test_a_drop_gives_one_reset_on_another_node(pair):
     a, b, reader = pair
     default(b).drop(WALL)

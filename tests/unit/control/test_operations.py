@@ -30,7 +30,7 @@ from scuttled.control.bulk_load import STEP_ENTRIES
 from scuttled.control.cluster_operations import find_named, the_only
 from scuttled.control.operation import NOTHING, UNPACED, Answer, is_saved
 from scuttled.control.requests import OPERATIONS, Request
-from scuttled.errors import DataError, Refused, ScuttledError, TimedOut, UsageError
+from scuttled.errors import DataError, Refused, ScuttledError, StorageError, TimedOut, UsageError
 from scuttled.models.map import Map
 from scuttled.models.operations import operation
 from scuttled.models.payload import VALUE_BYTES_MAX
@@ -407,3 +407,13 @@ def test_following_events_writes_only_if_it_creates_the_model():
     node.create("there", "events")
     kinds = [OPERATIONS["on"].writes_to(node, {"model": name}) for name in ("there", "new")]
     assert kinds == [NOTHING, UNPACED]
+
+
+def test_a_full_node_accepts_only_calls_that_free_something(caller):
+    caller.ok("model_create", model="tags", type="set")
+    caller.ok("call", model="tags", operation="add", args=["old"])
+    caller.node.capacity.most = 1
+    with pytest.raises(StorageError, match="max_size"):
+        caller.ok("call", model="tags", operation="add", args=["new"])
+    caller.ok("call", model="tags", operation="remove", args=["old"])
+    assert caller.node.models["tags"].to_json() == []

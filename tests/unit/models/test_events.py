@@ -118,6 +118,7 @@ def test_a_listener_skips_imported_events_that_it_has_processed():
     "text",
     [
         *("x", "7:default=3", "0101010101010101.1=x", "a.1=1", "=1"),
+        f"0101010101010101.1={2**63}",
         *(f"0101010101010101.1={n}" for n in ("+5", " 5", "1_0", "\u0663", "05", "5.0", "true")),
     ],
 )

@@ -234,3 +234,12 @@ def test_a_node_that_collects_deletions_looks_for_more_soon(monkeypatch):
         one.maintain(at(second))
         pauses.append((default(one).tombstones, one.maintain_in_s()))
     assert pauses == [(2, CHECK_SOON_S), (0, CHECK_SOON_S), (0, CHECK_S)]
+
+
+def test_refused_updates_are_reported_once_in_a_while():
+    one, two = a_node(1), a_node(2)
+    line = linked(one, two)
+    for key in "abc":
+        write(one, key, wall_ms=WALL + 90_000)
+        line.settle()
+    assert (two.future, len(two.notices.warnings)) == (3, 1)

@@ -7,7 +7,9 @@ from support.scenes import NOW, WALL, a_node, examples, source
 
 from scuttled.protocol.handshake import (
     SKEWED,
+    Channel,
     Refusal,
+    Shown,
     check_hello,
     lies_below,
     replaced,
@@ -118,3 +120,12 @@ def test_of_two_links_with_one_id_the_node_started_later_must_yield():
     code, words = replaced(later, older)
     assert code == Code.TWIN
     assert "two live nodes have the id" in words
+
+
+def test_channels_with_certificates_may_reach_one_node_only_if_these_have_one_key():
+    first, renewed, other = (
+        Channel(encrypted=True, certificate=Shown(digest, key))
+        for digest, key in ((b"1", b"key"), (b"2", b"key"), (b"3", b"other key"))
+    )
+    assert first.may_be(renewed)
+    assert not first.may_be(other)

@@ -42,7 +42,7 @@ S2 = source(2)
 
 
 @given(
-    st.text(max_size=9).map(str.encode),
+    st.text(max_size=9).map(str.encode) | st.just(b"long" * 99),
     st.sampled_from([DELETED, TEXT, BYTES, JSON]),
     st.binary(max_size=9),
     st.integers(0, 2**64 - 1),
