@@ -274,6 +274,7 @@ class Machine:
         self.up = trio.Event()  # set once the current daemon is ready
         self.scope = trio.CancelScope()
         self._gone = trio.Event()
+        self.dying: trio.Event | None = None  # while it is being killed; set at the end
 
     def __str__(self) -> str:
         return self.name
@@ -373,6 +374,7 @@ class Machine:
         """
         if self.daemon is None:
             return
+        dying = self.dying = trio.Event()
         contents = self.disk.contents()
         if self.up.is_set():
             self._looking.close()
@@ -389,6 +391,8 @@ class Machine:
                 synced = self._synced if self.sync == "off" else len(contents.get(WAL, b""))
                 contents = torn(contents, self.world.rng, synced)
         self.disk.put_back(contents)
+        self.dying = None
+        dying.set()
 
 
 class _MachineEnvironment(VirtualEnvironment):

@@ -257,6 +257,9 @@ class Trial:
         count = rng.randint(max(2, len(left) // 2 + 1), len(left))
         core = sorted(rng.sample(left, count), key=lambda machine: machine.name)
         mischief.heal(core)
+        for machine in core:
+            if machine.dying is not None:  # the last fault began in this very instant
+                await machine.dying.wait()
         for writer in self.writers:
             writer.resting.set()
         # Some expelled machines keep running. The core must ignore them.

@@ -104,6 +104,7 @@ KEPT = [
     (200224, 8, "drawn", "the simulation forgot a key that was uncovered by taking back a future"),
     (200366, 8, "drawn", "I3: a RESET lowered the floor of a deletion forgotten in the future"),
     (200681, 8, "drawn", "the simulation forgot that a key shows again if a clock leapt over it"),
+    (10748, 8, "drawn", "the simulation used a daemon that it was killing when the faults ended"),
 ]
 SLOW = (5, 677, 80291)  # 80289 fails for the same reason
 
