@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from itertools import chain, islice
 from typing import Annotated, Any
 
 from scuttled.client.patterns import prefix_of
@@ -325,22 +326,26 @@ def tally(
     adds up the rows with the same path prefix. So the daemon keeps no table, however many there
     are. Fetching a million keys only to count them would cost both ends seconds, and memory.
 
-    What is written meanwhile may be counted or not.
+    What is written meanwhile is not counted.
     """
     slots = _slots(context.node, model)
     match = matcher(pattern)
     may_match = _name_match(slots, match)
     below = prefix_of(pattern).encode("utf-8", "surrogateescape")
-    names = slots.slot_names()
+    entries = chain.from_iterable(
+        zip(piece.records, piece.sources, strict=True) for piece in slots.log.snapshot()
+    )
     count = 0
     now = yield Part([])
-    for at in range(0, max(len(names), 1), SLICE):
+    is_done = False
+    while not is_done:
         folds = Counter[bytes]()
-        for name in names[at : at + SLICE]:
-            slot = slots.lookup(name) if may_match(name) else None
-            if slot is None or slot.kind == OWN:
+        batch = list(islice(entries, SLICE))
+        for record, source in batch:
+            if record is None or not may_match(slot_of(record)):
                 continue
-            if not (deleted or slots.is_shown(slot, now.wall_ms)):
+            slot = parse(record, source)
+            if slot.kind == OWN or not (deleted or slots.is_shown(slot, now.wall_ms)):
                 continue
             if match(label := slots.label(slot)):
                 count += 1
@@ -349,7 +354,7 @@ def tally(
                     end = b"/" if len(parts) > depth else b""
                     folds[below + b"/".join(parts[:depth]) + end] += 1
         rows = [CountRow(text_of(fold), keys) for fold, keys in folds.items()]
-        is_done = at + SLICE >= len(names)
+        is_done = len(batch) < SLICE
         now = yield Part(rows, end={"count": count, "cursor": ""} if is_done else None)
 
 

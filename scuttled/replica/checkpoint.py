@@ -125,16 +125,6 @@ class SavedModel:
 # --- what has to be saved ------------------------------------------------------------------------
 
 
-def _entries(model: Scuttlebutt, cursor: int) -> Pieces:
-    """Return the log from `cursor` to its end."""
-    log = model.log
-    pieces: list[LogSlice] = []
-    while cursor < log.end:
-        pieces.append(log.piece(cursor, log.end))
-        cursor = pieces[-1].next
-    return Pieces(pieces)
-
-
 def _marks(model: Scuttlebutt, on_disk: Marks) -> Marks | None:
     """Return the marks to save with the whole log, or None if those on disk are right."""
     log = model.log
@@ -154,7 +144,7 @@ def _new_since(model: Scuttlebutt, saved: Saved) -> ModelBatch:
     return ModelBatch(
         model.name,
         model.data_type,
-        _entries(model, saved.end),
+        Pieces(model.log.snapshot(saved.end)),
         list(model.clock.since(saved.revision)),
         model.log.end,
         model.clock.revision,

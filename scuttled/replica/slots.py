@@ -18,6 +18,7 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from operator import itemgetter
 from typing import Any, ClassVar
+from zlib import crc32
 
 from scuttled.errors import DataError, RemoteProtocolError
 from scuttled.replica.change import (
@@ -43,7 +44,7 @@ from scuttled.replica.hlc import Author
 from scuttled.replica.observers import GONE
 from scuttled.replica.scuttlebutt import ENTRY_BYTES, DiscardedState, Scuttlebutt
 from scuttled.replica.signatures import change_of
-from scuttled.replica.slot_index import SlotIndex
+from scuttled.replica.slot_index import PARTS, SlotIndex
 from scuttled.replica.update import (
     STAMP_BYTES,
     TICKS_PER_MS,
@@ -398,8 +399,7 @@ class Slots(Scuttlebutt):
             void = self._void
             records = [record for record in records if (record[:STAMP_BYTES], source) >= void]
         log = self.log
-        self._slots.make_room()
-        *full, newest = self._slots.parts
+        parts = self._slots.parts
         strict = self.strict
         accepted: list[bytes] = []  # these are appended to the log together
         end = log.end  # the position of the next record that is accepted
@@ -419,13 +419,8 @@ class Slots(Scuttlebutt):
                 plain = DELETED < record[KIND_AT] < OWN
                 if strict or not plain or not slot.isascii() or slot < b"\x01":
                     self._check(record, slot)
-                slots = newest
+                slots = parts[crc32(slot) % PARTS]
                 position = slots.get(slot)
-                if position is None:  # perhaps it is in another one: see SlotIndex
-                    for part in full:
-                        if slot in part:
-                            slots = part
-                            position = part[slot]
                 if position is not None:
                     if position >= log.end:  # written before in the same batch
                         log.extend(accepted, source)
@@ -536,12 +531,13 @@ class Slots(Scuttlebutt):
 
     def _index(self, positions: list[int], records: list[bytes], sources: list[Source]) -> None:
         """Rebuild slots, expiries and tombstones from the restored entries."""
-        slots = self._slots.parts[0]  # no request is served yet, so one dictionary will do
+        parts = self._slots.parts
         self._expired_ms = self.log.storage.on_disk.marks.expired_ms
         self.bytes += sum(map(len, records))
         for position, record, source in zip(positions, records, sources, strict=True):
             # The same as `slot_of`, which as a call would take as long as the rest of the loop.
             slot = record[SLOT_AT : SLOT_AT + (record[LENGTH_AT] << 8 | record[LENGTH_AT + 1])]
+            slots = parts[crc32(slot) % PARTS]
             earlier = slots.get(slot)
             if earlier is not None:
                 # The older one is still in the database, the newer one in the journal. They are
@@ -562,5 +558,5 @@ class Slots(Scuttlebutt):
                 self._tombstones[slot] = position
             else:
                 self._register(record, slot, position)
-        if CLEAR in slots:
+        if CLEAR in self._slots:
             self._apply_clear()

@@ -15,7 +15,6 @@ from support.scenes import EVER, node_id, restore
 from scuttled.errors import RemoteProtocolError, ScuttledError
 from scuttled.models.operations import call, operations
 from scuttled.models.registry import MODELS, whole
-from scuttled.replica import slot_index
 from scuttled.replica.change import BYTES, CLEAR, JSON, OWN, TEXT, make_change, parse
 from scuttled.replica.hlc import Author
 from scuttled.replica.update import NodeId, Update, make_source
@@ -76,12 +75,10 @@ def test_order_batches_and_duplicates_do_not_change_the_state(data_type, data):
     straight, other = fresh(data_type), fresh(data_type)
     receive(straight, history)
     shuffled = data.draw(st.permutations(history * 2))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(slot_index, "PART_SLOTS", 2)  # the other one has several dictionaries
-        while shuffled:
-            cut = data.draw(st.integers(1, len(shuffled)))
-            receive(other, shuffled[:cut])
-            shuffled = shuffled[cut:]
+    while shuffled:
+        cut = data.draw(st.integers(1, len(shuffled)))
+        receive(other, shuffled[:cut])
+        shuffled = shuffled[cut:]
     assert state(other) == state(straight)
     assert other.log.live == straight.log.live == len(state(straight))
 

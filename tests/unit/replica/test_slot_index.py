@@ -1,28 +1,18 @@
-"""The index of slots, with dictionaries that are full after three."""
+"""The index of slots, which is spread over many dictionaries."""
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from scuttled.replica import slot_index
 from scuttled.replica.slot_index import SlotIndex
-
-
-@pytest.fixture(autouse=True, scope="module")
-def _small_parts():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(slot_index, "PART_SLOTS", 3)
-        yield
 
 
 @given(st.lists(st.tuples(st.sampled_from([b"%d" % n for n in range(12)]), st.booleans())))
 def test_an_index_of_several_dictionaries_reads_like_one(steps):
     index, plain = SlotIndex(), {}
     for position, (slot, is_added) in enumerate(steps):
-        index.make_room()
-        assert len(index.parts[-1]) < 3
         if is_added:
             index[slot] = plain[slot] = position
+            assert index[slot] == position
         elif slot in index:
             del index[slot], plain[slot]
         assert index.get(slot) == plain.get(slot)
@@ -30,12 +20,13 @@ def test_an_index_of_several_dictionaries_reads_like_one(steps):
     assert sorted(index) == sorted(plain)
     assert sorted(index.values()) == sorted(plain.values())
     assert len(index) == len(plain)
-    assert len(index.parts) <= 4
 
 
-def test_slots_stay_in_the_order_in_which_they_were_added():
+def test_numbered_keys_fill_the_dictionaries_about_evenly_but_not_in_step():
     index = SlotIndex()
-    for position in range(10):
-        index.make_room()
-        index[b"%d" % position] = position
-    assert list(index.values()) == list(range(10))
+    for position in range(40_000):
+        index[b"key:%016d" % position] = position
+    sizes = sorted(map(len, index.parts))
+    assert sizes[-1] < 1000
+    # A frame of 1,000 updates adds some 16 to each. It must not make all of them grow at once.
+    assert sizes[-1] - sizes[0] > 4 * 16
