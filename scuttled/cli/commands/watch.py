@@ -39,17 +39,17 @@ from scuttled.errors import (
 from scuttled.units import format_duration
 
 
-def _following(what: str, cursor_file: str) -> dict[str, Any]:
+def _stream_options(noun: str, cursor_file_help: str) -> dict[str, Any]:
     """Return the options of a command that follows a stream.
 
-    `what` names one item of the stream in their help, `cursor_file` is the help of that option.
+    `noun` is what their help texts call an item of the stream.
     """
     return {
-        "number": option("-n N", f"Exit after N {what}s.", POSITIVE),
-        "once": option("--once", f"Exit after one {what}, with the exit code of CMD."),
+        "number": option("-n N", f"Exit after N {noun}s.", POSITIVE),
+        "once": option("--once", f"Exit after one {noun}, with the exit code of CMD."),
         "for_s": option("--for D", "Exit after this time.", seconds),
         "after": option("--after CURSOR", "Resume after this cursor, as printed by -j."),
-        "cursor_file": option("--cursor-file F", cursor_file, complete="files"),
+        "cursor_file": option("--cursor-file F", cursor_file_help, complete="files"),
         "command_s": option(
             "--command-timeout D", "Time limit for each run of CMD; 0 is none [1d].", seconds
         ),
@@ -62,7 +62,7 @@ def _following(what: str, cursor_file: str) -> dict[str, Any]:
     dashes=1,
     runs_command=True,
     no_batch="it runs until it is stopped",
-    options=_following("change", "Resume where the last run ended, as saved in F."),
+    options=_stream_options("change", "Resume where the last run ended, as saved in F."),
 )
 def watch(
     settings: Settings,
@@ -98,30 +98,31 @@ def watch(
         scuttled watch --cursor-file ~/seen.cursor >> changes.tsv
         scuttled watch svc/ -- sh -c 'echo "$SCUTTLED_OP $SCUTTLED_KEY: $(cat)"'
     """
-    noted = CursorFile(options["cursor_file"])
-    start = noted.read() or options["after"] or ""
-    position = noted.position(start, in_snapshot=snapshot and not start)
-    changes = _Changes(settings, options, noted, position)
-    changes.models = all_models
+    cursor_file = CursorFile(options["cursor_file"])
+    start = cursor_file.read() or options["after"] or ""
+    position = cursor_file.position(start, in_snapshot=snapshot and not start)
+    follower = _Follower(settings, options, cursor_file, position, shows_model=all_models)
+
+    # Single keys, which may be mistyped. They are looked up once, not after each reconnection.
     unchecked = [] if all_models else [p for p in patterns if p and not is_pattern(p)]
 
-    def ask(client: Client) -> Stream:
+    def open_stream(client: Client) -> Stream:
         stream = client.stream(
             "watch",
             live=True,
             model="" if all_models else settings.model,
             patterns=list(patterns),
-            **changes.position.fields(),
+            **follower.position.fields(),
         )
         if unchecked:
-            _advise(settings, unchecked)
+            _suggest_similar_keys(settings, unchecked)
             unchecked.clear()
         return stream
 
-    changes.follow(ask)
+    follower.follow(open_stream)
 
 
-def _advise(settings: Settings, keys: list[str]) -> None:
+def _suggest_similar_keys(settings: Settings, keys: list[str]) -> None:
     """Suggest an alternative for each pattern that is a single key and does not exist."""
     # On a separate connection, so that an error here does not end the stream.
     with suppress(ScuttledError), settings.connect() as client:
@@ -129,10 +130,10 @@ def _advise(settings: Settings, keys: list[str]) -> None:
             try:
                 client.request("get", model=settings.model, key=unescaped(key))
             except Refused:
-                message, other = find_similar(client, settings.model, key)
+                message, suggestion = find_similar(client, settings.model, key)
                 if message:
                     message = f"no key {key!r} in model {settings.model} yet, but {message}"
-                    settings.advise(message, settings.command_for(key, other))
+                    settings.advise(message, settings.command_for(key, suggestion))
 
 
 @command(
@@ -140,7 +141,7 @@ def _advise(settings: Settings, keys: list[str]) -> None:
     dashes=1,
     runs_command=True,
     no_batch="it runs until it is stopped",
-    options=_following("event", "Receive every event once; the position is saved in F."),
+    options=_stream_options("event", "Receive every event once; the position is saved in F."),
 )
 def on(
     settings: Settings,
@@ -168,42 +169,40 @@ def on(
         scuttled on backup --once --for 1h
         scuttled on deployed --cursor-file ~/on.cursor -- sh -c 'restart-web "$(cat)"'
     """
-    after, cursor_file = options["after"], options["cursor_file"]
-    if sum([everything, after is not None, cursor_file is not None]) > 1:
+    after, path = options["after"], options["cursor_file"]
+    if sum([everything, after is not None, path is not None]) > 1:
         raise UsageError("--all, --after and --cursor-file cannot be used together")
-    noted = CursorFile(cursor_file)
-    if from_now and noted.is_new():
-        noted.begin(_now(settings))
-    # After "" come all events that were ever emitted, after None only new ones.
-    start = noted.read() if cursor_file or everything else after
-    events = _Changes(settings, options, noted, noted.position(start or ""))
-    events.what = "event"
+    cursor_file = CursorFile(path)
+    if from_now and cursor_file.is_new():
+        # Start after the last existing event. The first row of this stream has its cursor.
+        with settings.connect() as client:
+            stream = client.stream("on", model=settings.events_model, names=[], cursor_first=True)
+            end_cursor = ChangeRow.of(next(stream)[0]).cursor
+        cursor_file.write(end_cursor)
 
-    def ask(client: Client) -> Stream:
-        behind = events.cursor_at(events.position) or start
+    # A start of "" selects all events that were ever emitted, and None only new ones.
+    start = cursor_file.read() if path or everything else after
+    position = cursor_file.position(start or "")
+    follower = _Follower(settings, options, cursor_file, position, noun="event")
+
+    def open_stream(client: Client) -> Stream:
+        cursor = follower.cursor_at(follower.position) or start
         return client.stream(
             "on",
             live=True,
             model=settings.events_model,
             names=[unescaped(name) for name in names],
-            after=behind,
+            after=cursor,
             # Without a cursor, events emitted during a restart of the daemon would be lost.
-            cursor_first=behind is None,
+            cursor_first=cursor is None,
         )
 
-    events.follow(ask)
+    follower.follow(open_stream)
 
 
-def _now(settings: Settings) -> str:
-    """Return the cursor after the last existing event."""
-    with settings.connect() as client:
-        stream = client.stream("on", model=settings.events_model, names=[], cursor_first=True)
-        return ChangeRow.of(next(stream)[0]).cursor
+# --- the cursor file ---
 
-
-# --- the position, from one run to the next ---
-
-_CHECK = b"crc32="  # prefix of the line with the checksum
+_CHECKSUM_PREFIX = b"crc32="
 _CURSOR_BYTES_MAX = 64 << 20  # a clock has a time for each source of each model
 
 
@@ -222,10 +221,10 @@ class CursorFile:
         self._saved = ""  # the cursor in the file
         self._was_read = False  # True if that came from an earlier run
 
-    def _error(self, kind: type[ScuttledError], why: str, hint: str = "") -> ScuttledError:
-        """Return an error about the content of the file, with a command that puts it aside."""
-        aside = f"mv {quote(str(self.path))} {quote(f'{self.path}.old')}"
-        return kind(f"cannot resume from {self.path}: {why}", hint=hint or aside)
+    def _error(self, kind: type[ScuttledError], problem: str, hint: str = "") -> ScuttledError:
+        """Return an error about the content of the file, with a hint on how to rename it."""
+        rename = f"mv {quote(str(self.path))} {quote(f'{self.path}.old')}"
+        return kind(f"cannot resume from {self.path}: {problem}", hint=hint or rename)
 
     def read(self) -> str:
         """Return the saved cursor; "" if the file is missing or empty, as mktemp creates it.
@@ -235,8 +234,8 @@ class CursorFile:
         if self.path is None or self.is_new():
             return ""
         content = files.read_input(self.path, _CURSOR_BYTES_MAX)
-        cursor, *checks = content.strip().splitlines() or [b""]
-        if checks != [_check(cursor)] and (checks or _CHECK in cursor):
+        cursor, *checksums = content.strip().splitlines() or [b""]
+        if checksums != [_checksum_line(cursor)] and (checksums or _CHECKSUM_PREFIX in cursor):
             raise self._error(DataError, "the file is damaged (wrong checksum)")
         self._saved = cursor.decode("utf-8", "surrogateescape")
         self._was_read = bool(cursor)
@@ -244,11 +243,11 @@ class CursorFile:
 
     def position(self, start: str, *, in_snapshot: bool = False) -> WatchPosition:
         """Return the position after the cursor `start`. Raises UsageError if it is not valid."""
-        with self.named():
+        with self.errors_with_path():
             return WatchPosition(*split_cursor(start), in_snapshot)
 
     @contextmanager
-    def named(self) -> Iterator[None]:
+    def errors_with_path(self) -> Iterator[None]:
         """Add the path of the file to a UsageError about a cursor that was read from it."""
         try:
             yield
@@ -260,196 +259,205 @@ class CursorFile:
     def save(self, cursor: str) -> None:
         """Save the cursor unless it is saved already. Raises CantCreate, StorageError."""
         if cursor and cursor != self._saved:
-            self.begin(cursor)
+            self.write(cursor)
 
     def is_new(self) -> bool:
         """Return True if a cursor file was named and does not exist yet."""
         return self.path is not None and not os.path.exists(self.path)
 
-    def begin(self, cursor: str) -> None:
+    def write(self, cursor: str) -> None:
         """Save the cursor, even if it is "": the stream was empty, so all that follows is new."""
         if self.path is not None:
-            check = _check(cursor.encode("utf-8", "surrogateescape")).decode()
-            text = f"{cursor}\n{check}\n" if cursor else ""
+            checksum = _checksum_line(cursor.encode("utf-8", "surrogateescape")).decode()
+            text = f"{cursor}\n{checksum}\n" if cursor else ""
             with files.open_whole(self.path, durable=False) as file:
                 file.write(text.encode("utf-8", "surrogateescape"))
             self._saved = cursor
 
 
-def _check(cursor: bytes) -> bytes:
-    return _CHECK + b"%08x" % crc32(cursor)
+def _checksum_line(cursor: bytes) -> bytes:
+    return _CHECKSUM_PREFIX + b"%08x" % crc32(cursor)
 
 
-# --- what is done with each change ---
+# --- handling of changes ---
 
 # SGR parameters of the colour of each operation.
-STYLES = {"set": "32", "del": "31", "expire": "33", "event": "36", "reset": "35", "live": "2"}
-COMMAND_S = 86400.0  # limit of a run of CMD for one change, unless the user sets another
+_STYLES = {"set": "32", "del": "31", "expire": "33", "event": "36", "reset": "35", "live": "2"}
+_COMMAND_TIMEOUT_S = 86400.0  # default of --command-timeout
 
-# A clock in a line has at most this length, for about 100 sources. A cursor file has all of it.
+# A JSON line omits a longer clock (about 100 sources). A cursor file always has the clock.
 _CLOCK_CHARS_MAX = 4096
-_ROOM_MIN = 20  # columns that a value gets at least, however long the key is
+_VALUE_WIDTH_MIN = 20  # in columns, however long the key is
 
 
-class _Changes:
-    """The rows of `watch` or `on`, and what is done with each: it is written as a line, or CMD is
-    run for it."""
+class _Follower:
+    """Follows the stream of `watch` or `on`: writes a line or runs CMD for each row.
 
-    what = "change"  # the name of one, for messages
-    models = False  # True if lines name the model of a change
+    `position` moves past a row only after the row is handled, and only `position` is ever saved. So
+    a command that is stopped and started again loses no row.
+    """
 
     def __init__(
-        self, settings: Settings, options: dict[str, Any], noted: CursorFile, start: WatchPosition
+        self,
+        settings: Settings,
+        options: dict[str, Any],
+        cursor_file: CursorFile,
+        start: WatchPosition,
+        *,
+        noun: str = "change",
+        shows_model: bool = False,
     ) -> None:
-        """Continue at `start`. `options` are those of `_following`."""
+        """Continue at `start`. `options` are those of `_stream_options`."""
         self.settings = settings
         self.options = options
-        self.noted = noted
+        self.cursor_file = cursor_file
         self.position = start  # everything before it is handled
+        self.noun = noun  # what messages call an item of the stream
+        self.shows_model = shows_model  # True if lines name the model of a change
         self.signals = DeferredSignals()
         self.form = settings.form
         self.limit = 1 if options["once"] else options["number"]
-        self.seen = 0  # changes that were handled, without rows about the stream itself
+        self.handled = 0  # changes that were handled, without rows about the stream itself
         self.has_begun = False  # True once the first row is being handled
-        self.code = 0  # exit code of the last run of CMD
-        self.is_behind = False  # True while the cursor could not be saved
-        # The clock that was last written as text, and the text.
-        self.written_clock = start.clock, clocks_text(start.clock)
+        self.exit_code = 0  # exit code of the last run of CMD
+        self.save_failed = False  # True while the cursor could not be saved
+        # The clock that was last formatted, and its text. Consecutive rows often share a clock.
+        self.formatted_clock = start.clock, clocks_text(start.clock)
 
     def cursor_at(self, position: WatchPosition, *, clock_chars_max: float = math.inf) -> str:
-        """Return a position as text: the cursor of its row, and its clock if that is not longer."""
-        if position.clock is not self.written_clock[0]:
-            self.written_clock = position.clock, clocks_text(position.clock)
-        clock = self.written_clock[1]
+        """Return a position as text: the cursor of its row, and its clock unless too long."""
+        if position.clock is not self.formatted_clock[0]:
+            self.formatted_clock = position.clock, clocks_text(position.clock)
+        clock = self.formatted_clock[1]
         has_clock = 0 < len(clock) <= clock_chars_max
         return f"{position.cursor}@{clock}" if has_clock else position.cursor
 
-    def follow(self, ask: Ask) -> None:
+    def follow(self, open_stream: Ask) -> None:
         """Handle rows until the options or a signal end the command. Raises TimedOut, Exit.
 
-        The position is saved however this ends.
+        The position is saved in any case, also after an error.
         """
         for_s = self.options["for_s"]
-        until = None if for_s is None else time.monotonic() + for_s
+        deadline = None if for_s is None else time.monotonic() + for_s
         reconnect = not self.options["no_reconnect"]
         handle = self._run_commands if self.settings.argv else self._write_lines
-        with self.noted.named(), self.signals.installed():
+        with self.cursor_file.errors_with_path(), self.signals.installed():
             try:
                 for part in parts(
-                    self.settings, self.signals, ask, until=until, reconnect=reconnect
+                    self.settings, self.signals, open_stream, until=deadline, reconnect=reconnect
                 ):
-                    if part is None:
-                        self._note()
+                    if part is None:  # idle: everything that has arrived is handled
+                        self._save_cursor()
                     elif part.rows:
-                        handle(self._positions(part))
+                        handle(self._rows_with_positions(part))
                     else:  # only the clock rose, and everything that it covers is handled
                         self.position = self.position.covering(part.clock)
-                    if self._is_full():
+                    if self._is_at_limit():
                         break
             finally:
-                self._note(last=True)
-        if not self.seen:
-            raise TimedOut(f"no {self.what} in {format_duration(for_s or 0)}")
+                self._save_cursor(last=True)
+        if not self.handled:
+            raise TimedOut(f"no {self.noun} in {format_duration(for_s or 0)}")
         if self.options["once"]:
-            raise Exit(self.code)
+            raise Exit(self.exit_code)
 
-    def _is_full(self) -> bool:
-        return self.limit is not None and self.seen >= self.limit
+    def _is_at_limit(self) -> bool:
+        return self.limit is not None and self.handled >= self.limit
 
-    def _positions(self, part: StreamPart) -> Iterator[tuple[ChangeRow, WatchPosition]]:
-        """Yield the rows of a part, each with the position after it, until there were enough."""
+    def _rows_with_positions(self, part: StreamPart) -> Iterator[tuple[ChangeRow, WatchPosition]]:
+        """Yield the rows of a part, each with the position after it, up to the limit of -n."""
         position = self.position
         for number, fields in enumerate(part.rows, 1):
-            if self._is_full():
+            if self._is_at_limit():
                 return
             row = ChangeRow.of(fields)
             is_start = position.is_new and row.op == "live"
             position = position.after(row)
-            if number == len(part.rows):  # only then is the clock true
+            if number == len(part.rows):  # the clock of a part holds only after its last row
                 position = position.covering(part.clock)
             if is_start:  # the row only provides the cursor
                 self.position = position
                 continue
             if not self.has_begun:
                 # A command whose position can't be saved would run again at each start.
-                self._note(first=True)
+                self._save_cursor(first=True)
                 self.has_begun = True
             yield row, position
             if row.op in CHANGES:
-                self.seen += 1
+                self.handled += 1
 
-    def _note(self, *, first: bool = False, last: bool = False) -> None:
-        """Save the cursor if it has moved, or in the `first` call always. Raises CantCreate, and
-        StorageError only in the `last` call.
+    def _save_cursor(self, *, first: bool = False, last: bool = False) -> None:
+        """Save the cursor if it has moved; the `first` call always saves it. Raises CantCreate.
 
-        An earlier error is reported, and saving is tried again with the next change. A command that
-        ended at the first error would, once restarted, begin with the same changes each time.
+        Only the `last` call raises StorageError. Earlier calls report it, and the next change tries
+        again. If the command ended at the first error, each restart would repeat the same changes.
         """
-        save = self.noted.begin if first else self.noted.save
+        save = self.cursor_file.write if first else self.cursor_file.save
         try:
             save(self.cursor_at(self.position))
-            self.is_behind = False
+            self.save_failed = False
         except StorageError as error:
             if last:
                 raise
-            if not self.is_behind:
+            if not self.save_failed:
                 message = f"{error.message}: will be retried with the next change"
                 self.settings.say(f"scuttled: {message}")
-            self.is_behind = True
+            self.save_failed = True
 
     # -- lines
 
     def _write_lines(self, rows: Iterable[tuple[ChangeRow, WatchPosition]]) -> None:
         """Write rows as whole lines, in chunks that a pipe takes at once."""
         chunk = b""
-        behind = self.position  # after the last row of the chunk
+        chunk_end = self.position  # after the last row of the chunk
         for row, position in rows:
-            line = self._line(row, position).encode("utf-8", "surrogateescape")
+            line = self._format_row(row, position).encode("utf-8", "surrogateescape")
             if chunk and len(chunk) + len(line) > CHUNK_BYTES:
-                self._write(chunk, behind)
+                self._write_chunk(chunk, chunk_end)
                 chunk = b""
             chunk += line
-            behind = position
+            chunk_end = position
         if chunk:
-            self._write(chunk, behind)
+            self._write_chunk(chunk, chunk_end)
 
-    def _write(self, chunk: bytes, behind: WatchPosition) -> None:
+    def _write_chunk(self, chunk: bytes, chunk_end: WatchPosition) -> None:
         self.signals.write(chunk)
-        self.position = behind  # if a signal prevents the write, it is not handled
+        self.position = chunk_end  # not reached if a signal prevents the write
 
-    def _line(self, row: ChangeRow, position: WatchPosition) -> str:
+    def _format_row(self, row: ChangeRow, position: WatchPosition) -> str:
         if self.form == "json":
             cursor = self.cursor_at(position, clock_chars_max=_CLOCK_CHARS_MAX)
             return output.json_line(change_fields(row, cursor))
         if self.form == "table":
-            return self._sentence(row)
+            return self._format_for_terminal(row)
         if row.op in CHANGES:
             node, _ = revision(row.rev)
             columns = [row.op, row.key, row.value, row.rev, node, row.time_ms]
         else:
             columns = [row.op, None, reason(row) if row.op == "reset" else None, None, None, None]
-        return output.plain_line([*columns, row.model] if self.models else columns)
+        return output.plain_line([*columns, row.model] if self.shows_model else columns)
 
-    def _sentence(self, row: ChangeRow) -> str:
+    def _format_for_terminal(self, row: ChangeRow) -> str:
         """Return the line for people: `10:02:11.120 set svc/web = 10.0.0.9:80  web1`.
 
         The value is cut so that the line fits the terminal.
         """
         op = row.op
-        shown = self.settings.paint(op, STYLES.get(op, ""))
+        painted_op = self.settings.paint(op, _STYLES.get(op, ""))
         if op not in CHANGES:
-            why = f": {escape(reason(row))}" if op == "reset" else ""
-            return f"{clock_time(int(time.time() * 1000))} {shown}{why}\n"
-        front = f"{clock_time(row.time_ms or 0)} {op} {escape(row.key)}"
+            detail = f": {escape(reason(row))}" if op == "reset" else ""
+            return f"{clock_time(int(time.time() * 1000))} {painted_op}{detail}\n"
+        prefix = f"{clock_time(row.time_ms or 0)} {op} {escape(row.key)}"
         node, _ = revision(row.rev)
-        back = f"  {escape(self.settings.label(row.name, node))}"
-        if self.models:
-            back += f"  {escape(row.model)}"
+        suffix = f"  {escape(self.settings.label(row.name, node))}"
+        if self.shows_model:
+            suffix += f"  {escape(row.model)}"
         if row.kind != "deleted":
-            room = max((output.width() or 1 << 30) - output.span(front + back) - 3, _ROOM_MIN)
+            used = output.span(prefix + suffix) + len(" = ")
+            width = max((output.width() or 1 << 30) - used, _VALUE_WIDTH_MIN)
             # Only what can fit is escaped: a character has at most 4 bytes.
-            front += " = " + output.cut(escape((row.value or b"")[: 4 * room]), room)
-        return front.replace(f" {op} ", f" {shown} ", 1) + back + "\n"
+            prefix += " = " + output.cut(escape((row.value or b"")[: 4 * width]), width)
+        return prefix.replace(f" {op} ", f" {painted_op} ", 1) + suffix + "\n"
 
     # -- runs of CMD
 
@@ -461,7 +469,7 @@ class _Changes:
             elif row.op == "reset":
                 self.settings.say(f"scuttled: starting over: {reason(row)}")
             self.position = position
-            self._note()
+            self._save_cursor()
             self.signals.check()
 
     def _run_command(self, row: ChangeRow) -> None:
@@ -471,10 +479,10 @@ class _Changes:
         has set no limit, a long run is reported.
         """
         argv, limit_s = self.settings.argv, self.options["command_s"]
-        within_s = COMMAND_S if limit_s is None else limit_s
+        within_s = _COMMAND_TIMEOUT_S if limit_s is None else limit_s
         node, _ = revision(row.rev)
-        about = {"OP": row.op, "MODEL": row.model, "KEY": row.key, "NODE": node, "REV": row.rev}
-        environ = {f"SCUTTLED_{name}": text.replace("\0", "\\x00") for name, text in about.items()}
+        fields = {"OP": row.op, "MODEL": row.model, "KEY": row.key, "NODE": node, "REV": row.rev}
+        environ = {f"SCUTTLED_{name}": text.replace("\0", "\\x00") for name, text in fields.items()}
         change = f"{row.op} {row.key!r}"
         is_long = False
 
@@ -488,27 +496,30 @@ class _Changes:
                 f"later changes wait; command_timeout is {format_duration(within_s)}"
             )
             hint = f"kill -- {target}"
-            if not self._report("long", message=message, hint=hint):
+            if not self._report_json("long", message=message, hint=hint):
                 self.settings.advise(message, hint)
 
         value = row.value or b""
         try:
-            self.code = self.signals.run_command(
+            self.exit_code = self.signals.run_command(
                 argv, value, environ, within_s=within_s, is_long=report_long
             )
-            message = f"{argv[0]} exited with {self.code}"
+            message = f"{argv[0]} exited with {self.exit_code}"
         except TimedOut as error:
-            self.code = error.code
+            self.exit_code = error.code
             message = error.message
         if is_long:
-            self._report("over")
-        if self.code:
-            self.signals.check()  # a signal to us may have ended it: then it is not handled
+            self._report_json("over")
+        if self.exit_code:
+            self.signals.check()  # if a signal to us ended CMD, the change counts as not handled
             self.settings.say(f"scuttled: {message} for {change}")
 
-    def _report(self, result: str, **about: str) -> bool:
-        """With -j, write a line for the daemon whose rule this is, between the command's output."""
+    def _report_json(self, result: str, **details: str) -> bool:
+        """With -j, report on a run of CMD in a JSON line, and return True.
+
+        The line appears among the output of CMD. A daemon reads it if it runs us for a rule.
+        """
         if self.settings.json:
-            fields = {"run": self.settings.argv, "result": result, **about}
+            fields = {"run": self.settings.argv, "result": result, **details}
             output.show(output.json_line(fields).rstrip("\n"))
         return self.settings.json

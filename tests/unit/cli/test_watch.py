@@ -94,7 +94,7 @@ def test_a_new_cursor_file_has_a_cursor_as_soon_as_it_exists(
 ):
     """After a kill, an empty file would mean "from now on", and changes would be skipped."""
     saved = []
-    monkeypatch.setattr(CursorFile, "begin", lambda _, cursor: saved.append(cursor))
+    monkeypatch.setattr(CursorFile, "write", lambda _, cursor: saved.append(cursor))
     daemon.answers["watch"] = lambda request: [{"rows": [LIVE, row(1)]}]
     scuttled("watch", "-n", "1", "--cursor-file", str(tmp_path / "cursor"))
     assert saved == ["c5", "c1"]
