@@ -56,7 +56,7 @@ def export(
             models = client.request("model_list")["models"]
             models.sort(key=lambda model: str(model["name"]))
             models = [model for model in models if model["type"] == DATA_TYPE or not prefix]
-            skipped = [model["name"] for model in models if not _fits(client, model)]
+            skipped = [model["name"] for model in models if not _can_export(client, model)]
             models = [model for model in models if model["name"] not in skipped]
         else:
             models = [client.request("model_info", model=settings.model)]
@@ -75,7 +75,8 @@ def export(
         keys = sum(model["keys"] for model in models)
         with Progress("exporting", keys, settings) as progress:
             items = chain.from_iterable(
-                _items(client, model, prefix, progress, has_line=not is_one_map) for model in models
+                _model_items(client, model, prefix, progress, with_model_line=not is_one_map)
+                for model in models
             )
             lines = ExportLines(header, items, tsv=tsv)
             if file == "-":
@@ -92,9 +93,10 @@ def export(
             message += f", sha256 {lines.sha256[:12]}…"
         settings.say(f"{message} in {file}")
         if settings.json:
-            what = {"model": settings.model} if is_one_map else {"models": len(models)}
+            subject = {"model": settings.model} if is_one_map else {"models": len(models)}
             checksum = {"sha256": lines.sha256} if lines.sha256 else {}
-            output.emit({**what, "keys": lines.keys, "bytes": lines.size, **checksum, "file": file})
+            sizes = {"keys": lines.keys, "bytes": lines.size}
+            output.emit({**subject, **sizes, **checksum, "file": file})
     if skipped:
         raise Refused(f"skipped {', '.join(skipped)}: the export is incomplete")
 
@@ -106,7 +108,7 @@ Fields = dict[str, Any]
 _SURELY_FITS_BYTES = 100 << 10  # a model of this size fits into one answer, even if all is escaped
 
 
-def _fits(client: Client, model: Fields) -> bool:
+def _can_export(client: Client, model: Fields) -> bool:
     """Return False for a model that has to be read in one answer, and is too large for that."""
     has_state = model["type"] in WITH_STATE
     if model["type"] == DATA_TYPE or (model["bytes"] <= _SURELY_FITS_BYTES and has_state):
@@ -119,17 +121,17 @@ def _fits(client: Client, model: Fields) -> bool:
     return True
 
 
-def _items(
-    client: Client, model: Fields, prefix: str, progress: Progress, *, has_line: bool
+def _model_items(
+    client: Client, model: Fields, prefix: str, progress: Progress, *, with_model_line: bool
 ) -> Iterator[Fields | KeyRow]:
     """Yield the line of a model, followed by its keys if it is a map.
 
-    It is read only now, so that one model at a time is in memory.
+    The model is read lazily, so that only one at a time is in memory.
     """
     name, data_type = model["name"], model["type"]
     line: Fields = {"model": name, "type": data_type}
     if data_type == DATA_TYPE:
-        if has_line:
+        if with_model_line:
             yield {**line, "ttl_ms": client.request("model_info", model=name)["ttl_ms"]}
         pattern = at_least(prefix) if prefix else ""
         rows = client.stream("list", model=name, pattern=pattern, values=True)
@@ -137,12 +139,12 @@ def _items(
             if row.key.startswith(prefix):
                 yield row
     elif data_type not in WITH_STATE:
-        got = client.request("updates", model=name)
-        updates = [[b64encode(change).decode(), *stamp] for change, *stamp in got["updates"]]
-        yield {**line, "updates": updates, "clock": got["clock"]}
+        answer = client.request("updates", model=name)
+        updates = [[b64encode(change).decode(), *stamp] for change, *stamp in answer["updates"]]
+        yield {**line, "updates": updates, "clock": answer["clock"]}
     else:
-        got = client.request("get", model=name, exact=True)
-        state = state_of(data_type, got["kind"], got["value"])
+        answer = client.request("get", model=name, exact=True)
+        state = state_of(data_type, answer["kind"], answer["value"])
         exact = {"exact": True} if plain_state(data_type, state) != state else {}
         yield {**line, **exact, "state": state}
 
@@ -161,8 +163,8 @@ _AMBIGUOUS = re.compile(r'(?<![^\t])(?:"|[A-Za-z]:(?=\\[tnr]))')
 class ExportLines:
     """The lines of an export, to be iterated once: a header, models and keys, and a checksum.
 
-    With `tsv` there is a line with a tab for each key, and nothing else. Spreadsheets read these
-    lines, too. Text that they or `import` could misread is written with other escapes, which
+    With `tsv` there is one tab-separated line for each key, and nothing else. Spreadsheets read
+    these lines, too. Text that they or `import` could misread is written with \\xNN escapes, which
     earlier releases also read.
 
     `size` (bytes), `keys` and `sha256` are complete after the last line.
@@ -171,21 +173,21 @@ class ExportLines:
     def __init__(
         self, header: Fields, items: Iterable[Fields | KeyRow], *, tsv: bool = False
     ) -> None:
-        """Write `items`: for a model the fields of its line, for a key its row."""
+        """Each of `items` is either the fields of a model's line, or the row of a key."""
         self.header = header
         self.size = 0
         self.keys = 0
-        self.sha256 = ""  # "" in a table with tabs, which has no checksum
+        self.sha256 = ""  # stays "" with `tsv`, which has no checksum
         self._items = items
-        self._is_table = tsv
+        self._is_tsv = tsv
 
     def __iter__(self) -> Iterator[bytes]:
         digest = sha256()
         for item in chain([self.header], self._items):
             if isinstance(item, KeyRow):
                 self.keys += 1
-                text = _tab_line(item) if self._is_table else output.json_line(_key_fields(item))
-            elif self._is_table:
+                text = _tsv_line(item) if self._is_tsv else output.json_line(_key_fields(item))
+            elif self._is_tsv:
                 continue
             else:
                 text = output.json_line(item)
@@ -193,7 +195,7 @@ class ExportLines:
             digest.update(line)
             self.size += len(line)
             yield line
-        if not self._is_table:
+        if not self._is_tsv:
             self.sha256 = digest.hexdigest()
             end = {"end": True, "keys": self.keys, "sha256": self.sha256}
             line = output.json_line(end).encode()
@@ -201,21 +203,21 @@ class ExportLines:
             yield line
 
 
-def _tab_line(row: KeyRow) -> str:
+def _tsv_line(row: KeyRow) -> str:
     line = output.plain_line([row.key, row.value])
     if line == "key\tvalue\n":  # as the first line it would be read as a header
         return "\\x6bey\tvalue\n"
-    return _AMBIGUOUS.sub(lambda found: f"{found[0][:-1]}\\x{ord(found[0][-1]):02x}", line)
+    return _AMBIGUOUS.sub(lambda match: f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}", line)
 
 
 def _key_fields(row: KeyRow) -> Fields:
     """Return the fields of the line of one key."""
     value = row.value or b""
-    held = value_fields(row.kind, value)
+    fields = value_fields(row.kind, value)
     if row.kind == "json":
-        if "value_b64" in held:  # a peer stored it as JSON, but it is not: export it as bytes
-            del held["kind"]
-        elif dump_json(held["value"]).encode() != value:
-            held["raw"] = value.decode()
+        if "value_b64" in fields:  # a peer stored it as JSON, but it is not: export it as bytes
+            del fields["kind"]
+        elif dump_json(fields["value"]).encode() != value:
+            fields["raw"] = value.decode()
     expiry = {"expires_ms": row.expires_ms} if row.expires_ms else {}
-    return {"key": row.key, **held, **expiry}
+    return {"key": row.key, **fields, **expiry}

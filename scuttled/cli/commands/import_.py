@@ -1,8 +1,8 @@
 """`scuttled import`: writes the keys of a file to models, all of them or none.
 
-The file is read once. Its keys are sent while it is read, and the daemon holds them until the last
-request (docs/control.md, "Write many keys"). So a damaged file changes nothing, and neither does an
-import that is killed.
+The file is read once, and its keys are sent while it is read. The daemon stages them: it writes
+nothing until the last request commits them all (docs/control.md, "Write many keys"). So a damaged
+file changes nothing, and neither does an import that is killed.
 
 Maps are set key by key. `import_models` restores the other types.
 """
@@ -79,7 +79,7 @@ def import_(
     except (LookupError, UnicodeError) as error:  # the codec `undefined` rejects everything
         raise UsageError(f"invalid --encoding {encoding!r:.40}: {error}") from None
     run = ImportRun(settings, name_of(file), mode=mode, under=under, dry_run=dry_run, yes=yes)
-    with run.explained(), open_to_reread(file) as source:
+    with run.errors_with_outcome(), open_to_reread(file) as source:
         contents = ImportFile(source, tsv=tsv, encoding=encoding, checksum=not no_checksum)
         run.read_and_write(source, contents)
     run.report()
@@ -90,11 +90,11 @@ def import_(
 Fields = dict[str, Any]
 
 _KEYS_PER_S = 10_000  # rate at which the slowest daemon writes, for the timeout
-_NOTHING = "nothing imported"
+_NOTHING_IMPORTED = "nothing imported"
 
 
 @dataclass(slots=True)
-class Part:
+class ModelImport:
     """One model of the file, and the model that it is imported into."""
 
     model: str
@@ -102,7 +102,7 @@ class Part:
     keys: dict[str, bool] = field(default_factory=dict)  # False for a key that has expired
     repeated: int = 0  # number of lines whose key came before
     first_repeated: str = ""  # the first of these keys and its line, for people
-    held: int | None = None  # keys in the model before the import; None if it does not exist
+    existing_count: int | None = None  # keys before the import; None if the model does not exist
     surplus: list[str] = field(default_factory=list)  # existing keys that will be deleted
     # What was done with the keys; {} if the daemon has rejected the model.
     counts: Fields = field(default_factory=lambda: dict(count=0, left=0, expired=0, deleted=0))
@@ -122,39 +122,42 @@ class ImportRun:
     under: str
     dry_run: bool
     yes: bool
-    parts: dict[str, Part] = field(default_factory=dict)  # by their names in the file, or ""
-    _targets: list[Part] = field(default_factory=list)  # the parts to import, once all are known
-    _fate: str = _NOTHING  # what an error now means for the keys; "" once they are written
-    _held_back: int = 0  # number of requests that the daemon holds until the last one
-    # All requests, for a daemon of an earlier release, which cannot hold them.
+    parts: dict[str, ModelImport] = field(default_factory=dict)  # by their names in the file, or ""
+    # The parts to import. They are known only after the whole file was read.
+    _targets: list[ModelImport] = field(default_factory=list)
+    # What an error at this point means for the keys; "" once they are written.
+    _outcome: str = _NOTHING_IMPORTED
+    _staged_count: int = 0  # number of requests that the daemon holds until the last one
+    # An older daemon cannot stage requests, so they are collected here. None for a current one.
     _unsent: list[Request] | None = None
 
     @property
-    def _how(self) -> Fields:
+    def _load_options(self) -> Fields:
         # "replace" deletes keys that are not in the file. The others are merged as usual.
         return {"mode": self.mode.replace("replace", "merge"), "dry_run": self.dry_run}
 
     @contextmanager
-    def explained(self) -> Iterator[None]:
+    def errors_with_outcome(self) -> Iterator[None]:
         """Add to an error or signal in this block whether anything was imported."""
         try:
             yield
         except ScuttledError as error:
-            if self._fate and not isinstance(error, UsageError):
-                fate = _NOTHING if isinstance(error, DataError | Refused) else self._fate
-                error.message = f"{fate}: {error.message}"
+            if self._outcome and not isinstance(error, UsageError):
+                is_rejected = isinstance(error, DataError | Refused)
+                outcome = _NOTHING_IMPORTED if is_rejected else self._outcome
+                error.message = f"{outcome}: {error.message}"
             if isinstance(error, DataError) and error.hint.startswith("--"):
                 error.hint = self.settings.command_with(error.hint)
             raise
         except (KeyboardInterrupt, Stopped):
-            if self._fate and not self.dry_run:
-                message = f"interrupted: {self._fate}"
+            if self._outcome and not self.dry_run:
+                message = f"interrupted: {self._outcome}"
                 as_json = output.json_line({"message": message}).rstrip()
                 output.say(as_json if self.settings.json else f"scuttled: {message}")
             raise
 
     def read_and_write(self, source: IO[bytes], file: ImportFile) -> None:
-        """Read `file` and have the daemon write it. `source` is the open file below it.
+        """Read `file` and have the daemon write it. `source` is its underlying stream.
 
         Nothing is written if this raises a ScuttledError, except maybe if the connection was lost.
         """
@@ -169,28 +172,29 @@ class ImportRun:
             self.settings.say(f"scuttled: {self.name}: read as {file.read_as}")
         with self.settings.connect() as client:
             try:
-                if "held" not in client.request("load", **self._more({"pairs": []})):
+                # An empty request shows whether the daemon can stage requests.
+                if "held" not in client.request("load", **self._staged_fields({"pairs": []})):
                     self._unsent = []
                 with Progress("importing", size, self.settings) as progress:
                     read = 0
-                    for _ in self._hold(client, chain(first, loads)):
+                    for _ in self._stage(client, chain(first, loads)):
                         progress.advance(source.tell() - read)
                         read = source.tell()
-                self._complete(client, file)
+                self._commit(client, file)
             except BaseException:
                 client.interrupt()  # this makes the daemon drop the keys that it holds
                 raise
 
     def changes(self, file: ImportFile, now_ms: int) -> Iterator[Change]:
         """Yield the keys of the file that are to be imported."""
-        part: Part | None = None
+        part: ModelImport | None = None
         try:
             for item in file:
                 if isinstance(item, Section):
-                    part = self.parts[item.model] = Part(item.model, item)
+                    part = self.parts[item.model] = ModelImport(item.model, item)
                     continue
                 if part is None:
-                    part = self.parts[""] = Part(self.settings.model)
+                    part = self.parts[""] = ModelImport(self.settings.model)
                 key, kind, value, expires_ms = item
                 if self.under:
                     key = self.under + key
@@ -209,81 +213,84 @@ class ImportRun:
             error.message = f"{self.name}{read_as}: {error.message}"
             raise
 
-    def _hold(self, client: Client, requests: Iterable[Request]) -> Iterator[Fields]:
-        """Have the daemon hold requests until the last one. Yields its answers."""
+    def _stage(self, client: Client, requests: Iterable[Request]) -> Iterator[Fields]:
+        """Send requests that the daemon holds until the commit. Yields its answers."""
         if self._unsent is not None:
             self._unsent += requests
             return iter(())
-        held_back = ((op, self._more(fields)) for op, fields in requests)
-        return client.pipeline(held_back, window=BATCHES)
+        staged = ((op, self._staged_fields(fields)) for op, fields in requests)
+        return client.pipeline(staged, window=BATCHES)
 
-    def _more(self, fields: Fields) -> Fields:
-        """Return the fields of a request that is not the last one."""
-        self._held_back += 1
-        return {**fields, **self._how, "more": True}
+    def _staged_fields(self, fields: Fields) -> Fields:
+        """Return the fields of a request to be staged, and count the request for the commit."""
+        self._staged_count += 1
+        return {**fields, **self._load_options, "more": True}
 
     # -- after the whole file was read
 
-    def _complete(self, client: Client, file: ImportFile) -> None:
+    def _commit(self, client: Client, file: ImportFile) -> None:
         """Send the requests that depend on existing models, and have the daemon write everything.
 
-        Before, the user has to confirm what will be deleted.
+        The user first has to confirm what will be deleted.
         """
         # Import all models of the file, or the one that -m names.
         wanted = self.settings.named_model if file.models is not None else ""
         if wanted and wanted not in self.parts:
-            has = ", ".join(self.parts) or "no model at all"
-            raise Refused(f"no model {wanted!r} in {self.name}, which has {has}")
+            available = ", ".join(self.parts) or "no model at all"
+            raise Refused(f"no model {wanted!r} in {self.name}, which has {available}")
         if file.models is None:
-            self.parts.setdefault("", Part(self.settings.model))
+            self.parts.setdefault("", ModelImport(self.settings.model))
         self._targets = [self.parts[wanted]] if wanted else [*self.parts.values()]
+
+        # Compare them with the models of the daemon.
         models = {model["name"]: model for model in client.request("model_list")["models"]}
         for part in self._targets:
             if model := models.get(part.model):
-                part.held = model["keys"]
+                part.existing_count = model["keys"]
                 if model["type"] != part.data_type:
                     message = f"model '{part.model}' is a {model['type']}, not a {part.data_type}"
                     raise Refused(message)
         maps = [part for part in self._targets if part.data_type == DATA_TYPE]
-        typed = [part for part in self._targets if part.data_type in WITH_STATE]
-        own = [part for part in self._targets if part not in maps and part not in typed]
+        with_state = [part for part in self._targets if part.data_type in WITH_STATE]
+        custom = [part for part in self._targets if part not in maps and part not in with_state]
 
+        # Stage deletions, new models, and the content of models that are not maps.
         if self.mode == "replace":
             prefix = self.under + file.prefix
             for part in maps:
-                if part.held is not None:
-                    held = existing(client, part.model, (prefix,), prefix=True)
-                    part.surplus = [key for key in held if not part.keys.get(key)]
-            self._confirm([part.model for part in typed if part.held])
-        rest = [self._rest_of_map(client, part) for part in maps]
-        rest += [self._restoring(client, part) for part in typed]
-        for _ in self._hold(client, chain.from_iterable(rest)):
+                if part.existing_count is not None:
+                    keys = existing(client, part.model, (prefix,), prefix=True)
+                    part.surplus = [key for key in keys if not part.keys.get(key)]
+            self._confirm([part.model for part in with_state if part.existing_count])
+        requests = [self._finish_map_requests(client, part) for part in maps]
+        requests += [self._restore_requests(client, part) for part in with_state]
+        for _ in self._stage(client, chain.from_iterable(requests)):
             pass
 
         # From here on, the daemon may write everything even if this command ends.
-        self._fate = "the daemon may still be writing: run the import again to complete it"
+        self._outcome = "the daemon may still be writing: run the import again to complete it"
         if self._unsent is not None:
-            done = self._write_at_once(client, self._unsent)
+            result = self._write_unstaged(client, self._unsent)
         else:
             wait_s = client.timeout_s
             if wait_s is not None:
                 wait_s += sum(len(part.keys) for part in self._targets) / _KEYS_PER_S
-            last = {"pairs": [], "held": self._held_back, **self._how}
-            done = client.request("load", wait_s=wait_s, **last)["models"]
+            last = {"pairs": [], "held": self._staged_count, **self._load_options}
+            result = client.request("load", wait_s=wait_s, **last)["models"]
         for part in maps:
-            part.counts.update(done[part.model])
-        self._fate = ""
+            part.counts.update(result[part.model])
+        self._outcome = ""
 
         # Merge models that the file has as updates. Those that the daemon rejects are skipped.
-        for part in own:
+        for part in custom:
             assert part.section is not None
-            about: Fields = {"model": part.model, "type": part.data_type, "dry_run": self.dry_run}
+            fields: Fields = {"model": part.model, "type": part.data_type, "dry_run": self.dry_run}
             try:
                 if part.section.state is None:
                     raise Refused(f"the file has no updates of data type '{part.data_type:.40}'")
                 replace = self.mode == "replace"
-                done = client.request("merge", **about, replace=replace, **part.section.state)
-                part.counts.update(done)
+                result = client.request("merge", **fields, replace=replace, **part.section.state)
+                part.counts.update(result)
             except (Refused, UsageError, DataError) as error:
                 output.say(f"scuttled: skipped: {part.model}: {error.message}")
                 part.counts = {}
@@ -293,18 +300,18 @@ class ImportRun:
 
         A dry run lists the keys instead.
         """
-        cut = [part for part in self._targets if part.surplus]
+        pruned = [part for part in self._targets if part.surplus]
         if self.dry_run:
-            for model, key in ((part.model, key) for part in cut for key in part.surplus):
+            for model, key in ((part.model, key) for part in pruned for key in part.surplus):
                 if self.settings.json:
                     output.emit({"model": model, "key": key, "op": "del", "dry_run": True})
                 else:
                     output.write(output.plain_line([key, model]))
             return
         questions = []
-        if cut:
-            count = counted(sum(len(part.surplus) for part in cut))
-            models = f"model{'s' * (len(cut) > 1)} {', '.join(part.model for part in cut)}"
+        if pruned:
+            count = counted(sum(len(part.surplus) for part in pruned))
+            models = f"model{'s' * (len(pruned) > 1)} {', '.join(part.model for part in pruned)}"
             questions.append(f"delete {count} of {models} not in {self.name}")
         if replaced:
             questions.append(f"replace the content of {', '.join(replaced)}")
@@ -312,7 +319,7 @@ class ImportRun:
             self.settings.check_can_ask(question, yes=self.yes)
             self.settings.confirm(question, yes=self.yes)
 
-    def _rest_of_map(self, client: Client, part: Part) -> list[Request]:
+    def _finish_map_requests(self, client: Client, part: ModelImport) -> list[Request]:
         """Return the requests that create a map if it is missing, clean it up, and set its TTL."""
         requests: list[Request] = [
             ("load", {"model": part.model, "pairs": [], "delete": keys})
@@ -322,56 +329,57 @@ class ImportRun:
             return requests
         # A new or replaced model gets the TTL of the file. `default` always exists, and counts as
         # new while it has neither keys nor a TTL.
-        is_new = part.held is None or (
-            not part.held and not client.request("model_info", model=part.model)["ttl_ms"]
+        is_new = part.existing_count is None or (
+            not part.existing_count and not client.request("model_info", model=part.model)["ttl_ms"]
         )
         if self.mode == "replace" or is_new:
             options = {"type": DATA_TYPE, "ttl_ms": part.section.ttl_ms}
             requests.append(("model_create", {"model": part.model, **options}))
         return requests
 
-    def _restoring(self, client: Client, part: Part) -> list[Request]:
+    def _restore_requests(self, client: Client, part: ModelImport) -> list[Request]:
         """Return the requests that restore a model that is not a map; [] if it is left alone."""
         assert part.section is not None
         model, data_type, state = part.model, part.data_type, part.section.state
-        is_kept = bool(part.held)
-        if part.held and self.mode == "replace":  # unless it is the same already
+        is_kept = bool(part.existing_count)
+        if part.existing_count and self.mode == "replace":  # unless it is the same already
             try:
-                got = client.request("get", model=model, exact=True)
-                held = plain_state(data_type, state_of(data_type, got["kind"], got["value"]))
-                is_kept = is_same(data_type, held, state)
+                answer = client.request("get", model=model, exact=True)
+                current = state_of(data_type, answer["kind"], answer["value"])
+                is_kept = is_same(data_type, plain_state(data_type, current), state)
             except DataError:  # too large to be read in one answer
                 is_kept = False
         if is_kept:
-            part.counts["left"] = part.held
+            part.counts["left"] = part.existing_count
             return []
         if self._unsent is not None and data_type == "events":
             # A daemon of an earlier release does not accept the names of entries.
             state = [{"name": event["name"], "payload": event["payload"]} for event in state]
-        todo = [
+        call_requests = [
             ("call", {"model": model, "operation": operation, "args": args})
             for operation, args in calls(data_type, state)
         ]
-        part.counts.update(count=len(todo), deleted=part.held or 0)
+        part.counts.update(count=len(call_requests), deleted=part.existing_count or 0)
         if self.dry_run:
             return []
-        dropped = [("model_drop", {"model": model})] if part.held else []
-        return [*dropped, ("model_create", {"model": model, "type": data_type}), *todo]
+        drop_requests = [("model_drop", {"model": model})] if part.existing_count else []
+        create_request = ("model_create", {"model": model, "type": data_type})
+        return [*drop_requests, create_request, *call_requests]
 
-    def _write_at_once(self, client: Client, requests: list[Request]) -> dict[str, Counter[str]]:
+    def _write_unstaged(self, client: Client, requests: list[Request]) -> dict[str, Counter[str]]:
         """Import into a daemon of an earlier release. Returns the counts of each map."""
-        done: dict[str, Counter[str]] = {}
+        counts_by_model: dict[str, Counter[str]] = {}
         for op, fields in requests:
             if op != "load":
                 client.request(op, **fields)
                 continue
             keys = fields.pop("delete", [])
-            count = done.setdefault(fields["model"], Counter())
-            count.update(client.request("load", **fields, **self._how))
+            counts = counts_by_model.setdefault(fields["model"], Counter())
+            counts.update(client.request("load", **fields, **self._load_options))
             if keys and not self.dry_run:
                 client.request("del", model=fields["model"], keys=keys)
-            count["deleted"] += len(keys)
-        return done
+            counts["deleted"] += len(keys)
+        return counts_by_model
 
     # -- report
 
@@ -387,14 +395,17 @@ class ImportRun:
                 message = f"{lines} with a repeated key, whose last value is used"
                 say(f"scuttled: {self.name}: {message}: {part.first_repeated}")
         imported = "would be imported" if self.dry_run else "imported"
-        for part in filter(lambda part: part.counts, self._targets):
-            count = part.counts
+        for part in self._targets:
+            counts = part.counts
+            if not counts:
+                continue
             if self.settings.json:
                 dry_run = {"dry_run": True} if self.dry_run else {}
-                output.emit({"model": part.model, **count, **dry_run})
-            message = f"{counted(count['count'])} {imported} into {part.model}"
-            for name, what in (("left", "left alone"), ("expired",) * 2, ("deleted",) * 2):
-                message += f", {count[name]:,} {what}" if count[name] else ""
+                output.emit({"model": part.model, **counts, **dry_run})
+            message = f"{counted(counts['count'])} {imported} into {part.model}"
+            labels = {"left": "left alone", "expired": "expired", "deleted": "deleted"}
+            for name, label in labels.items():
+                message += f", {counts[name]:,} {label}" if counts[name] else ""
             say(message)
         others = len(self.parts) - len(self._targets)
         if others > 0:
