@@ -25,10 +25,10 @@ from scuttled.whole_file import replacing, unfinished_of
 
 # --- writing and removing ---
 #
-# A ledger tells our files from those of others: it holds the checksums of everything we ever
-# wrote to a path, and is written before the files. So the next run completes one that was
-# interrupted, or a removal undoes it. A file whose checksum is not in the ledger belongs to
-# others or was changed, and is left alone.
+# A ledger records which files scuttled installed. For each path it holds the checksums of all
+# versions ever written there. It is saved before the files are written, so an interrupted run can
+# be completed or removed later. A file whose checksum is not in the ledger was edited or belongs
+# to another program, and is left alone.
 
 LEDGER = "installed.json"
 FILE_MODE = 0o644  # regardless of the umask, since systemd, man and other users' shells read them
@@ -36,7 +36,7 @@ FOLDER_MODE = 0o755
 CHANGED = "changed, or not installed by scuttled"
 
 
-class FileFate(NamedTuple):
+class FileResult(NamedTuple):
     """What happened to one file. `reason` says why a file was kept that should have changed."""
 
     state: str  # created, replaced, kept, removed
@@ -44,8 +44,10 @@ class FileFate(NamedTuple):
     reason: str = ""
 
 
-def put(files: Mapping[Path, str], ledger: Path, roots: Sequence[Path]) -> Iterator[FileFate]:
-    """Install texts by path, and remove what earlier runs have installed besides.
+def sync_files(
+    files: Mapping[Path, str], ledger: Path, roots: Sequence[Path]
+) -> Iterator[FileResult]:
+    """Install `files`, and remove all other files that earlier runs have installed.
 
     Yields what happened to each file. Changed files are kept, and belong to the user from then on.
     Without `files`, the ledger is removed, too, and the folders that were created. Raises
@@ -53,48 +55,58 @@ def put(files: Mapping[Path, str], ledger: Path, roots: Sequence[Path]) -> Itera
     """
     written, folders = _read_ledger(ledger, roots)
 
-    def save() -> None:
+    def save_ledger() -> None:
         known = {name: sorted(sums) for name, sums in written.items()}
         text = json.dumps({"v": 1, "files": known, "folders": folders}, indent=1)
-        with _explained(ledger):
+        with _as_cant_create(ledger):
             _write(ledger, f"{text}\n")
 
-    former = sorted(written.keys() - set(map(str, files)))
+    obsolete = sorted(written.keys() - set(map(str, files)))
+
+    # Record in the ledger what is about to be written.
     if files:
         for path, text in files.items():
-            with _explained(path):
-                found = _checksum_at(path)
-            if found is None or found in written.get(str(path), ()):
+            with _as_cant_create(path):
+                checksum = _file_checksum(path)
+            if checksum is None or checksum in written.get(str(path), ()):
                 written.setdefault(str(path), set()).add(_checksum(text.encode()))
         for path in (ledger, *files):
-            folders += [folder for folder in _absent(path.parent) if folder not in folders]
-        save()
+            folders += [folder for folder in _missing_folders(path.parent) if folder not in folders]
+        save_ledger()
+
+    # Write the files that are missing or outdated.
     for path, text in files.items():
-        with _explained(path):
-            found = _checksum_at(path)
-            if found == _checksum(text.encode()):
-                fate = FileFate("kept", path)
-            elif found is None or found in written.get(str(path), ()):
+        with _as_cant_create(path):
+            checksum = _file_checksum(path)
+            if checksum == _checksum(text.encode()):
+                result = FileResult("kept", path)
+            elif checksum is None or checksum in written.get(str(path), ()):
                 _write(path, text)
-                fate = FileFate("replaced" if found else "created", path)
+                result = FileResult("replaced" if checksum else "created", path)
             else:
-                fate = FileFate("kept", path, CHANGED)
-        yield fate
-    for name in former:
+                result = FileResult("kept", path, CHANGED)
+        yield result
+
+    # Remove the files that are no longer wanted, unless they were edited.
+    for name in obsolete:
         path = Path(name)
-        ours = written.pop(name)
-        with _explained(path):
+        known_checksums = written.pop(name)
+        with _as_cant_create(path):
             with suppress(FileNotFoundError, NotADirectoryError):
                 os.unlink(unfinished_of(path))
-            found = _checksum_at(path)
-            if found in ours:
+            checksum = _file_checksum(path)
+            if checksum in known_checksums:
                 path.unlink()
-        if found is not None:
-            yield FileFate("removed", path) if found in ours else FileFate("kept", path, CHANGED)
+        if checksum in known_checksums:
+            yield FileResult("removed", path)
+        elif checksum is not None:
+            yield FileResult("kept", path, CHANGED)
     if files:
-        save()
+        save_ledger()
         return
-    with _explained(ledger):
+
+    # Nothing is installed any more.
+    with _as_cant_create(ledger):
         ledger.unlink(missing_ok=True)
     for folder in sorted(folders, key=len, reverse=True):
         with suppress(OSError):  # it has other files, or is gone
@@ -107,15 +119,15 @@ def _read_ledger(ledger: Path, roots: Sequence[Path]) -> tuple[dict[str, set[str
     Raises CantCreate if the ledger is damaged, since it is then unknown which files are ours, and
     if it lists a path outside `roots`: it may be forged.
     """
-    with _explained(ledger):
+    with _as_cant_create(ledger):
         try:
             data = ledger.read_bytes()
         except FileNotFoundError:
             return {}, []
     try:
-        found = json.loads(data)
-        written = {str(name): set(map(str, sums)) for name, sums in found["files"].items()}
-        folders = [str(folder) for folder in found["folders"]]
+        content = json.loads(data)
+        written = {str(name): set(map(str, sums)) for name, sums in content["files"].items()}
+        folders = [str(folder) for folder in content["folders"]]
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise CantCreate(
             f"{ledger} is damaged: the list of installed files is lost",
@@ -129,7 +141,7 @@ def _read_ledger(ledger: Path, roots: Sequence[Path]) -> tuple[dict[str, set[str
 
 
 def _write(path: Path, text: str) -> None:
-    for folder in reversed(list(_absent(path.parent))):
+    for folder in reversed(list(_missing_folders(path.parent))):
         os.mkdir(folder)
         os.chmod(folder, FOLDER_MODE)
     with replacing(path) as file:
@@ -137,8 +149,8 @@ def _write(path: Path, text: str) -> None:
         os.fchmod(file.fileno(), FILE_MODE)
 
 
-def _checksum_at(path: Path) -> str | None:
-    """Return the checksum of a file; None if it does not exist, "" if it is a link or no file."""
+def _file_checksum(path: Path) -> str | None:
+    """Return the checksum of a file; None if it does not exist, "" if it is no regular file."""
     try:
         is_file = stat.S_ISREG(path.lstat().st_mode)
     except (FileNotFoundError, NotADirectoryError):
@@ -150,7 +162,7 @@ def _checksum(text: bytes) -> str:
     return hashlib.sha256(text).hexdigest()
 
 
-def _absent(folder: Path) -> Iterator[str]:
+def _missing_folders(folder: Path) -> Iterator[str]:
     """Yield `folder` and its parents, up to the first that exists."""
     while not os.path.lexists(folder):
         yield str(folder)
@@ -158,7 +170,7 @@ def _absent(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def _explained(path: Path) -> Iterator[None]:
+def _as_cant_create(path: Path) -> Iterator[None]:
     """Turn an OSError in the block into a CantCreate that says what failed at `path`, and why."""
     try:
         yield
@@ -213,10 +225,10 @@ def commands_page(cli: click.Group) -> str:
     root = click.Context(cli, info_name="scuttled", terminal_width=_WIDTH, **cli.context_settings)
     summary = (cli.help or "").partition("\n")[0].rstrip(".")
     lines = [
-        *_beginning("scuttled", 1, summary[:1].lower() + summary[1:]),
-        *_as_it_is(cli.get_help(root)),
+        *_page_header("scuttled", 1, summary[:1].lower() + summary[1:]),
+        *_preformatted(cli.get_help(root)),
         ".SH COMMANDS",
-        *_commands(cli, root),
+        *_command_sections(cli, root),
     ]
     for row in _TABLES.strip().splitlines():
         term, _, text = row.partition("  ")
@@ -226,20 +238,20 @@ def commands_page(cli: click.Group) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _commands(group: click.Group, ctx: click.Context) -> Iterator[str]:
+def _command_sections(group: click.Group, ctx: click.Context) -> Iterator[str]:
     """Yield the commands of a group, each followed by its subcommands."""
     for name in group.list_commands(ctx):
         command = group.get_command(ctx, name)
         assert command is not None
-        inner = click.Context(command, info_name=name, parent=ctx)
-        yield f".SS {_roff(inner.command_path)}"
-        yield from _as_it_is(command.get_help(inner))
+        sub_ctx = click.Context(command, info_name=name, parent=ctx)
+        yield f".SS {_roff(sub_ctx.command_path)}"
+        yield from _preformatted(command.get_help(sub_ctx))
         if isinstance(command, click.Group):
-            yield from _commands(command, inner)
+            yield from _command_sections(command, sub_ctx)
 
 
-def _as_it_is(text: str) -> Iterator[str]:
-    """Yield lines that are neither joined nor wrapped."""
+def _preformatted(text: str) -> Iterator[str]:
+    """Yield `text` as a block in which roff neither joins nor wraps lines."""
     yield from (".nf", *map(_roff, text.splitlines()), ".fi")
 
 
@@ -248,7 +260,7 @@ def configuration_page(template: str) -> str:
 
     The default file has blocks of comments, each above the settings that it describes.
     """
-    lines = _beginning("scuttled.toml", 5, "configuration of a scuttled daemon")
+    lines = _page_header("scuttled.toml", 5, "configuration of a scuttled daemon")
     for block in template.strip().split("\n\n"):
         rows = block.splitlines()
         settings = [row for row in rows if not row.startswith("#")]
@@ -261,15 +273,15 @@ def configuration_page(template: str) -> str:
             if row.startswith("#     "):  # an example, or the option and variable of the setting
                 lines += [".br", _roff(text)]
             elif row.startswith("#"):
-                text, _, also = text.partition("  ")
-                lines += [_roff(text) or ".sp", *([".br", _roff(also.strip())] if also else [])]
-    places = "/etc/scuttled/scuttled.toml, ~/.config/scuttled/scuttled.toml"
-    lines += [".SH FILES", _roff(places)]
+                text, _, remark = text.partition("  ")
+                lines += [_roff(text) or ".sp", *([".br", _roff(remark.strip())] if remark else [])]
+    paths = "/etc/scuttled/scuttled.toml, ~/.config/scuttled/scuttled.toml"
+    lines += [".SH FILES", _roff(paths)]
     lines += [".SH SEE ALSO", ".BR scuttled (1)"]
     return "\n".join(lines) + "\n"
 
 
-def _beginning(name: str, section: int, summary: str) -> list[str]:
+def _page_header(name: str, section: int, summary: str) -> list[str]:
     """Return the title. Hyphenation is off, so that options and settings can be searched for."""
     return [
         f'.TH "{_roff(name.upper())}" "{section}" "" "scuttled {__version__}"\n.nh\n.ad l',
@@ -280,18 +292,17 @@ def _beginning(name: str, section: int, summary: str) -> list[str]:
 def _roff(text: str) -> str:
     """Return a line that roff prints literally, without any request or escape in it."""
     text = " ".join(text.split("\n"))
-    shown = "".join(_GLYPHS.get(char, char) for char in text)
-    return rf"\&{shown}" if shown.startswith((".", r"\(aq")) else shown
+    escaped = "".join(_GLYPHS.get(char, char) for char in text)
+    return rf"\&{escaped}" if escaped.startswith((".", r"\(aq")) else escaped
 
 
-# --- places ---
+# --- where files are installed ---
 #
-# For the system they are below a prefix, /usr/local by default; for a user, in the XDG
-# directories.
+# For the system: below a prefix, /usr/local by default. For a user: in the XDG directories.
 
 SYSTEM_PREFIX = Path("/usr/local")
+# The units hide these folders with ProtectHome= and PrivateTmp=.
 HIDDEN_FROM_SERVICES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108
-"""By ProtectHome= and PrivateTmp= of the units."""
 
 _PACKAGED = Path(__file__).parents[2] / "systemd"
 _IN_REPOSITORY = Path(__file__).parents[3] / "systemd"
@@ -310,27 +321,27 @@ class Layout(NamedTuple):
     roots: tuple[Path, ...]  # all files are below one of these
 
     @property
-    def own(self) -> Path:
-        """Folder of scuttled alone: drop-ins, and the ledger of installed files."""
+    def package_data(self) -> Path:
+        """The folder share/scuttled, which holds drop-ins and the ledger of installed files."""
         return self.data / "scuttled"
 
 
 def system_layout(prefix: Path | None) -> Layout:
     """Return the folders for a whole system, below `prefix` or /usr/local."""
-    top = prefix or SYSTEM_PREFIX
-    etc = Path("/etc") if top in (Path("/usr"), SYSTEM_PREFIX) else top / "etc"
-    fish = top / "share" / "fish" / "vendor_completions.d"
-    if top == SYSTEM_PREFIX:
-        # There, fish looks only if XDG_DATA_DIRS names it, which is not set in a login with ssh.
+    root = prefix or SYSTEM_PREFIX
+    etc = Path("/etc") if root in (Path("/usr"), SYSTEM_PREFIX) else root / "etc"
+    fish = root / "share" / "fish" / "vendor_completions.d"
+    if root == SYSTEM_PREFIX:
+        # fish searches /usr/local only if XDG_DATA_DIRS names it, and ssh logins do not set that.
         fish = etc / "fish" / "completions"
     return Layout(
-        units=top / "lib" / "systemd" / "system",
+        units=root / "lib" / "systemd" / "system",
         enabled=etc / "systemd" / "system",
-        sysusers=top / "lib" / "sysusers.d",
+        sysusers=root / "lib" / "sysusers.d",
         config=etc / "scuttled",
-        data=top / "share",
+        data=root / "share",
         fish=fish,
-        roots=(top, etc),
+        roots=(root, etc),
     )
 
 
@@ -343,10 +354,10 @@ def user_layout(prefix: Path | None, environ: Mapping[str, str]) -> Layout:
     if not home.is_absolute():
         message = "nothing is installed: HOME is not set, and this user has no home directory"
         raise CantCreate(message)
-    # An absolute path replaces the home directory; the variables may hold nothing else.
-    named = {} if prefix else {name: path for name, path in environ.items() if path[:1] == "/"}
-    config = home / named.get("XDG_CONFIG_HOME", ".config")
-    data = home / named.get("XDG_DATA_HOME", ".local/share")
+    # XDG variables count only if they are absolute. Joining such a path to `home` replaces `home`.
+    absolute = {} if prefix else {name: path for name, path in environ.items() if path[:1] == "/"}
+    config = home / absolute.get("XDG_CONFIG_HOME", ".config")
+    data = home / absolute.get("XDG_DATA_HOME", ".local/share")
     return Layout(
         units=config / "systemd" / "user",
         enabled=config / "systemd" / "user",
@@ -358,18 +369,18 @@ def user_layout(prefix: Path | None, environ: Mapping[str, str]) -> Layout:
     )
 
 
-def files(layout: Layout, started: Path) -> dict[Path, str]:
-    """Return the text of every file to install, by path. Units start the program `started`."""
+def files(layout: Layout, executable: Path) -> dict[Path, str]:
+    """Return the text of every file to install, by path. The units start `executable`."""
     from scuttled.config.file import FILE_NAME, template  # slow, and --help imports this module
 
     source = _PACKAGED if _PACKAGED.is_dir() else _IN_REPOSITORY
     units = source / "user" if layout.sysusers is None else source
     # A % is doubled, since systemd reads it as the beginning of a specifier.
-    program = str(started).replace("\\", r"\\").replace('"', r"\"").replace("%", "%%")
+    program = str(executable).replace("\\", r"\\").replace('"', r"\"").replace("%", "%%")
     if re.search(r"[\s'\"\\]", program):
         program = f'"{program}"'
     man = layout.data / "man"
-    found = {
+    texts = {
         layout.config / FILE_NAME: template(),
         man / "man1" / "scuttled.1": commands_page(cli),
         man / "man5" / f"{FILE_NAME}.5": configuration_page(template()),
@@ -379,13 +390,13 @@ def files(layout: Layout, started: Path) -> dict[Path, str]:
     }
     for unit in [*units.glob("*.service"), *units.glob("*.socket")]:
         text = _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text("utf-8"))
-        found[layout.units / unit.name] = text
+        texts[layout.units / unit.name] = text
     for drop_in in (source / "drop-ins").glob("*.conf"):
-        found[layout.own / "drop-ins" / drop_in.name] = drop_in.read_text("utf-8")
+        texts[layout.package_data / "drop-ins" / drop_in.name] = drop_in.read_text("utf-8")
     if layout.sysusers is not None:
         text = (source / "scuttled.sysusers").read_text("utf-8")
-        found[layout.sysusers / "scuttled.conf"] = text
-    return dict(sorted(found.items()))
+        texts[layout.sysusers / "scuttled.conf"] = text
+    return dict(sorted(texts.items()))
 
 
 # --- the program that units start ---
@@ -398,25 +409,26 @@ def called_program() -> Path:
     called = Path(sys.argv[0])
     if called.name == "__main__.py":
         called = Path(sys.executable).with_name("scuttled")
-    found = which(called) if called.name == "scuttled" else None
-    if found is None:
+    path = which(called) if called.name == "scuttled" else None
+    if path is None:
         raise CantCreate(
             f"cannot start {sys.argv[0]!r} from units: its name must be scuttled",
             hint="run it by its path: .venv/bin/scuttled install",
         )
-    return Path(os.path.abspath(found))
+    return Path(os.path.abspath(path))
 
 
-def check_lasting(started: Path) -> None:
+def check_not_cached(executable: Path) -> None:
     """Raise CantCreate if the program is in a cache, as one that `uvx` or `pipx run` starts.
 
     Units that start it would fail once the cache is cleaned.
     """
     from importlib.metadata import PackageNotFoundError, distribution
 
-    if "virtualenvs" in started.parts:  # poetry keeps these in its cache for good
+    if "virtualenvs" in executable.parts:  # poetry keeps these in its cache for good
         return
-    for folder in started.parents[2:]:  # of its environment, which uv marks like a cache
+    # Start above the program's virtual environment, since uv tags each of those as a cache.
+    for folder in executable.parents[2:]:
         if folder.name != ".cache" and not (folder / "CACHEDIR.TAG").exists():
             continue
         # What pip needs to install this package again, with the extra that the README names: its
@@ -425,21 +437,21 @@ def check_lasting(started: Path) -> None:
             source = json.loads(distribution("scuttled").read_text("direct_url.json") or "{}")
         except (PackageNotFoundError, ValueError):
             source = {}
-        control = source.get("vcs_info", {}).get("vcs")
-        url = f"{control}+{source['url']}" if control else source.get("url")
+        vcs = source.get("vcs_info", {}).get("vcs")
+        url = f"{vcs}+{source['url']}" if vcs else source.get("url")
         package = quote(f"scuttled[secure] @ {url}" if url else "scuttled[secure]")
-        tool = "pipx install" if "pipx" in started.parts else "uv tool install"
+        tool = "pipx install" if "pipx" in executable.parts else "uv tool install"
         raise CantCreate(
-            f"{started} is in the cache {folder}: units fail once that is cleaned",
+            f"{executable} is in the cache {folder}: units fail once that is cleaned",
             hint=f"{tool} {package} && scuttled install --user",
         )
 
 
-def check_reachable(started: Path) -> None:
+def check_accessible(executable: Path) -> None:
     """Raise CantCreate if a service, which runs as another user, could not start the program."""
     hint = "install it into /opt/scuttled, or for this user: scuttled install --user"
-    real = (Path(os.path.realpath(path)) for path in (started, sys.executable, __file__))
-    needed = [started, *real]
+    real = (Path(os.path.realpath(path)) for path in (executable, sys.executable, __file__))
+    needed = [executable, *real]
     folders = [(path, str(folder)) for path in needed for folder in path.parents]
     for path, folder in folders:
         if folder in HIDDEN_FROM_SERVICES:
@@ -479,11 +491,11 @@ def install(
         scuttled install --user
         scuttled install --user --remove
     """
-    below = Path(prefix).absolute().resolve() if prefix else None
+    root = Path(prefix).absolute().resolve() if prefix else None
     if user:
-        layout = user_layout(below, settings.environ)
+        layout = user_layout(root, settings.environ)
     else:
-        layout = system_layout(below)
+        layout = system_layout(root)
     if remove:
         if enabled := sorted({link.name for link in layout.enabled.glob("*.wants/scuttled*")}):
             disable = "systemctl --user disable --now" if user else "systemctl disable --now"
@@ -493,23 +505,23 @@ def install(
             )
         texts = {}
     else:
-        started = called_program()
-        if below is None:
+        executable = called_program()
+        if root is None:
             if not user:
-                check_reachable(started)
-            check_lasting(started)
-        texts = files(layout, started)
+                check_accessible(executable)
+            check_not_cached(executable)
+        texts = files(layout, executable)
     count = 0
     # Each file is reported at once, so that an error comes after the files that are done.
-    for state, path, reason in put(texts, layout.own / LEDGER, layout.roots):
+    for state, path, reason in sync_files(texts, layout.package_data / LEDGER, layout.roots):
         count += 1
         fields = {"state": state, "path": str(path), "reason": reason}
         message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
         settings.show_one(message, fields.values(), fields)
     output.flush()
     if not count:
-        settings.say(f"scuttled: nothing is installed there ({layout.own} lists no files)")
-    if below is None and not remove:
+        settings.say(f"scuttled: nothing is installed there ({layout.package_data} lists no files)")
+    if root is None and not remove:
         start = "systemctl --user daemon-reload && systemctl --user enable --now scuttled"
         if not user:
             start = "systemd-sysusers && systemctl daemon-reload"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from scuttled.cli.commands import install as installation
-from scuttled.cli.commands.install import CHANGED, put, system_layout, user_layout
+from scuttled.cli.commands.install import CHANGED, sync_files, system_layout, user_layout
 from scuttled.errors import CantCreate
 
 STARTED = Path("/opt/scuttled/bin/scuttled")
@@ -44,7 +44,9 @@ def test_files_are_installed_where_systemd_man_and_shells_look(tmp_path, monkeyp
     top = Path("/build/usr")
     for layout in (system_layout(top), user_layout(top, {"XDG_CONFIG_HOME": "/elsewhere"})):
         paths = installation.files(layout, STARTED)
-        assert all(path.is_relative_to(top) for path in (*paths, layout.own, layout.enabled))
+        assert all(
+            path.is_relative_to(top) for path in (*paths, layout.package_data, layout.enabled)
+        )
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)
     with pytest.raises(CantCreate, match="HOME"):
         user_layout(None, {})
@@ -110,24 +112,24 @@ def test_units_start_the_program_that_the_user_called(monkeypatch, tmp_path):
 def test_a_program_that_services_cannot_access_is_rejected(monkeypatch, tmp_path):
     for folder in ("/home", "/root", "/run/user", "/var/tmp"):  # noqa: S108
         with pytest.raises(CantCreate, match=rf"is in {folder}\b") as failure:
-            installation.check_reachable(Path(f"{folder}/ada/.local/bin/scuttled"))
+            installation.check_accessible(Path(f"{folder}/ada/.local/bin/scuttled"))
         assert (failure.value.code, "--user" in failure.value.hint) == (73, True)
     monkeypatch.setattr(installation, "HIDDEN_FROM_SERVICES", ())
     closed = tmp_path / "closed"
     closed.mkdir(0o750)
     with pytest.raises(CantCreate, match="the user of the service cannot access") as failure:
-        installation.check_reachable(closed / "scuttled")
+        installation.check_accessible(closed / "scuttled")
     assert "/opt/scuttled" in failure.value.hint
     monkeypatch.setattr(sys, "prefix", str(closed))  # as after an installation with umask 027
     with pytest.raises(CantCreate) as failure:
-        installation.check_reachable(closed / "scuttled")
+        installation.check_accessible(closed / "scuttled")
     assert failure.value.hint == f"chmod -R a+rX {closed}"
 
 
 def test_the_hint_after_missing_permission_is_not_the_command_that_failed(monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     for path, helps in ((Path("/etc/x"), True), (tmp_path / "x", False)):
-        with pytest.raises(CantCreate) as failure, installation._explained(path):
+        with pytest.raises(CantCreate) as failure, installation._as_cant_create(path):
             raise PermissionError(13, "Permission denied")
         assert ("install --user" in failure.value.hint) is helps
 
@@ -146,10 +148,10 @@ def test_a_program_in_the_cache_of_a_tool_is_rejected(tmp_path):
         if marked:
             (tmp_path / marked / "CACHEDIR.TAG").touch()
         if not tool:
-            installation.check_lasting(program)
+            installation.check_not_cached(program)
             continue
         with pytest.raises(CantCreate, match="units fail once that is cleaned") as caught:
-            installation.check_lasting(program)
+            installation.check_not_cached(program)
         assert caught.value.hint.startswith(f"{tool} 'scuttled[secure]")
 
 
@@ -209,8 +211,8 @@ def test_a_terminal_shows_each_path_and_the_next_command(install, tmp_path, monk
 def _put(top, **texts):
     """Install these files, and none besides. Returns what happened to each, by name."""
     files = {top / "etc" / name: text for name, text in texts.items()}
-    found = put(files, top / "share" / "own" / "installed.json", [top])
-    return {fate.path.name: fate.reason or fate.state for fate in found}
+    found = sync_files(files, top / "share" / "own" / "installed.json", [top])
+    return {result.path.name: result.reason or result.state for result in found}
 
 
 def test_only_unchanged_files_of_ours_are_replaced_and_removed(tmp_path):
