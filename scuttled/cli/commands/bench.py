@@ -1,7 +1,7 @@
-"""`scuttled bench`: how fast this daemon is, and its cluster, in a model of its own.
+"""`scuttled bench`: measures the speed of this daemon and its cluster, in a temporary model.
 
-The figures are what a Python program sees that talks to its daemon, its own work included: some 50
-microseconds for a request.
+The figures are those that a Python client sees. They include the client's own work, about 50
+microseconds for each request.
 """
 
 import os
@@ -30,25 +30,27 @@ _LATENCIES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99, "max_ms": 1.0}
 _FORMATS = {"count": ",", "seconds": ".3f", "per_s": ",.0f", **dict.fromkeys(_LATENCIES, ".2f")}
 
 
-def figures(what: str, count: int, total_s: float, each_s: Sequence[float] = ()) -> dict[str, Any]:
+def figures(
+    what: str, count: int, total_s: float, latencies_s: Sequence[float] = ()
+) -> dict[str, Any]:
     """Return a row of results: the rate of `count` operations, and their latencies.
 
-    `each_s` has the latency of each operation. If it is empty, they are None.
+    `latencies_s` has the latency of each operation. If it is empty, the percentiles are None.
     """
-    times = sorted(each_s)
+    times = sorted(latencies_s)
     return {
         "what": what,
         "count": count,
         "seconds": round(total_s, 4),
         "per_s": round(count / total_s, 1) if total_s else None,
         **{
-            name: round(times[ceil(share * len(times)) - 1] * 1000, 3) if times else None
-            for name, share in _LATENCIES.items()
+            name: round(times[ceil(quantile * len(times)) - 1] * 1000, 3) if times else None
+            for name, quantile in _LATENCIES.items()
         },
     }
 
 
-def show_figures(settings: Settings, size: int, *found: dict[str, Any]) -> None:
+def show_figures(settings: Settings, size: int, *results: dict[str, Any]) -> None:
     """Print the results. `size` is that of a value in bytes, and is part of the JSON only."""
 
     def cell(name: str) -> Callable[[dict[str, Any]], str]:
@@ -56,7 +58,7 @@ def show_figures(settings: Settings, size: int, *found: dict[str, Any]) -> None:
 
     names = ["what", *_FORMATS]
     settings.show(
-        found,
+        results,
         {name.upper().replace("_", " "): cell(name) for name in names},
         " ".join(names),
         fields=lambda row: {"size": size, **row},
@@ -65,7 +67,7 @@ def show_figures(settings: Settings, size: int, *found: dict[str, Any]) -> None:
 
 # --- one run: its model, its work, and its measurements ---
 
-_MODEST_BYTES = 32_000_000  # values of more bytes in all need a confirmation
+_CONFIRM_ABOVE_BYTES = 32_000_000  # total size of all values
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +82,13 @@ class Run:
     for_s: float | None  # seconds to repeat, instead of `count` operations
     members: int  # number of other members
 
-    def show(self, *found: dict[str, Any]) -> None:
-        show_figures(self.settings, len(self.value), *found)
+    def show(self, *results: dict[str, Any]) -> None:
+        show_figures(self.settings, len(self.value), *results)
 
     def key(self, number: int) -> str:
         return f"key/{number % self.count:07}"
 
-    def write(self, number: int) -> Fields:
+    def set_fields(self, number: int) -> Fields:
         """Return the fields of a request that writes a key."""
         key = self.key(number)
         return {"model": self.model, "key": key, "kind": "bytes", "value": self.value}
@@ -96,46 +98,50 @@ class Run:
 
         They then have all earlier writes of this node, too.
         """
-        waiting: dict[str, Any] = {"wait": "all", "wait_ms": round(wait_s * 1000)}
-        self.client.request("set", wait_s=wait_s + 2.0, **self.write(number), **waiting)
+        wait_fields: dict[str, Any] = {"wait": "all", "wait_ms": round(wait_s * 1000)}
+        self.client.request("set", wait_s=wait_s + 2.0, **self.set_fields(number), **wait_fields)
 
     def load(self) -> None:
         """Write all keys, in the same batches as `import`."""
         keys = dict.fromkeys(map(self.key, range(self.count)), self.value)
         with Progress("loading", self.count, self.settings) as progress:
-            for done in self.client.pipeline(loads(keys, self.model), window=BATCHES):
-                progress.advance(done["count"])
+            for answer in self.client.pipeline(loads(keys, self.model), window=BATCHES):
+                progress.advance(answer["count"])
 
     def measure(
-        self, what: str, begin: Callable[[int], Callable[[], object]], window: int = 1
+        self, what: str, send: Callable[[int], Callable[[], object]], window: int = 1
     ) -> dict[str, Any]:
         """Time operations, up to `window` at once, each from its beginning to its end.
 
-        `begin` starts the operation of a number, and returns a function that waits for its end.
+        `send(n)` starts the n-th operation, and returns a function that waits for its end.
         """
-        under_way: deque[tuple[float, Callable[[], object]]] = deque()
-        each_s: list[float] = []
-        length = self.count if self.for_s is None else ceil(self.for_s * 1000)  # or milliseconds
+        in_flight: deque[tuple[float, Callable[[], object]]] = deque()
+        latencies_s: list[float] = []
+        # `total` and `done` count operations, or with --for milliseconds.
+        total = self.count if self.for_s is None else ceil(self.for_s * 1000)
         number = done = 0
-        began_s, begun = time.monotonic(), time.perf_counter()
-        with Progress(what, length, self.settings) as progress:
-            while done < length or under_way:
-                if done < length:
+        start_monotonic, start = time.monotonic(), time.perf_counter()
+        with Progress(what, total, self.settings) as progress:
+            while done < total or in_flight:
+                if done < total:
                     sent = time.perf_counter()
-                    under_way.append((sent, begin(number)))
+                    in_flight.append((sent, send(number)))
                     number += 1
-                    now = number if self.for_s is None else int((time.monotonic() - began_s) * 1000)
-                    progress.advance(now - done)
-                    done = now
-                if len(under_way) == window or done >= length:
-                    sent, wait = under_way.popleft()
-                    wait()
-                    each_s.append(time.perf_counter() - sent)
-        return figures(what, len(each_s), time.perf_counter() - begun, each_s)
+                    if self.for_s is None:
+                        reached = number
+                    else:
+                        reached = int((time.monotonic() - start_monotonic) * 1000)
+                    progress.advance(reached - done)
+                    done = reached
+                if len(in_flight) == window or done >= total:
+                    sent, receive = in_flight.popleft()
+                    receive()
+                    latencies_s.append(time.perf_counter() - sent)
+        return figures(what, len(latencies_s), time.perf_counter() - start, latencies_s)
 
 
 @contextmanager
-def _begin(
+def _bench_run(
     settings: Settings,
     for_s: float | None = None,
     *,
@@ -143,50 +149,50 @@ def _begin(
     size: int,
     yes: bool,
     rounds: str = "",
-    waits_for: int | None = None,
+    min_members: int | None = None,
 ) -> Iterator[Run]:
     """Announce a run, create its model and yield it. The model is dropped after the block.
 
-    Asks for a confirmation first if the values have more than `_MODEST_BYTES`, unless `yes`. Raises
-    Refused if the run waits for other members (at least `waits_for`) and one of them is silent, and
-    if another run uses this daemon, or was killed.
+    Asks for confirmation before it writes a large amount, unless `yes`. A run that waits for other
+    members passes `min_members`, and raises Refused if there are fewer or one is silent. Also
+    raises Refused if another run uses this daemon, or was killed.
     """
     with settings.connect() as client:
-        found = client.request("members")["members"]
-        others = [member for member in found if member["state"] not in ("self", "forgotten")]
-        if waits_for is not None:
-            down = [each for each in others if each["state"] in ("silent", "away", "stopped")]
-            if down:
-                names = ", ".join(member["name"] or member["node"] for member in down)
+        members = client.request("members")["members"]
+        others = [member for member in members if member["state"] not in ("self", "forgotten")]
+        if min_members is not None:
+            silent = [other for other in others if other["state"] in ("silent", "away", "stopped")]
+            if silent:
+                names = ", ".join(member["name"] or member["node"] for member in silent)
                 message = f"writes cannot reach all members: {names} silent"
                 raise Refused(message, hint="scuttled members")
-            if len(others) < waits_for:
+            if len(others) < min_members:
                 raise Refused("no other member to replicate to", hint="scuttled members")
         amount = f"{counted(count)} of {size:,} bytes, {format_bytes(count * size)}"
-        where = f", replicated to {counted(len(others), 'other member')}" if others else ""
-        if count * size > _MODEST_BYTES:
+        replicas = f", replicated to {counted(len(others), 'other member')}" if others else ""
+        if count * size > _CONFIRM_ABOVE_BYTES:
             settings.check_can_ask(f"write {amount}", yes=yes)
-            settings.confirm(f"write {amount}{where}", yes=yes)
+            settings.confirm(f"write {amount}{replicas}", yes=yes)
         if for_s:
             rounds = f"{rounds or ', repeatedly'} for {format_duration(for_s)}"
-        settings.say(f"writing {amount}{rounds}, to a model that is dropped at the end{where}")
+        settings.say(f"writing {amount}{rounds}, to a model that is dropped at the end{replicas}")
 
         # There is one model for each node, named by its id. Every node keeps the name of a dropped
         # model and one mark, so new names would pile up until no more models can be made.
         model = f"bench-{client.hello()['node']}"
-        is_ours = not _exists(client, model)
+        owns_model = not _exists(client, model)
         try:
             # A signal may come before the answer, so the model is ours until the daemon denies it.
-            if is_ours:
-                is_ours = client.request("model_create", model=model, type="map")["created"]
-            if not is_ours:
+            if owns_model:
+                owns_model = client.request("model_create", model=model, type="map")["created"]
+            if not owns_model:
                 raise Refused(
                     f"model {model} exists: another bench is running on this daemon, or was killed",
                     hint=f"scuttled model drop {model} --yes",
                 )
             yield Run(settings, client, model, count, os.urandom(size), for_s, len(others))
         except BaseException:
-            if is_ours:
+            if owns_model:
                 try:
                     _drop(settings, model)
                 except ScuttledError as error:  # the error that ended the measurement is raised
@@ -202,7 +208,7 @@ def _exists(client: Client, name: str) -> bool:
 def _drop(settings: Settings, name: str) -> None:
     """Drop the model if it exists.
 
-    Uses a new connection, since that of the measurement may have stopped within a message.
+    Uses a new connection, since the measurement may have been interrupted in mid-message.
     """
     try:
         with settings.connect() as client:
@@ -215,10 +221,10 @@ def _drop(settings: Settings, name: str) -> None:
 
 # --- commands ---
 
-_CATCH_UP_S = 60.0  # time for all other members, unless --timeout is given
+_CATCH_UP_TIMEOUT_S = 60.0  # time for all other members, unless --timeout is given
 
 
-def _amount(count: int) -> dict[str, Any]:
+def _size_options(count: int) -> dict[str, Any]:
     """Return the options of all measurements. `count` is the default of N."""
     counts, sizes = range(1, 1_000_001), range(1, VALUE_BYTES_MAX + 1)
     return {
@@ -229,7 +235,7 @@ def _amount(count: int) -> dict[str, Any]:
 
 
 _FOR = {"for_s": option("--for D", "Repeat for D, with the same keys.", lifetime)}
-# So many requests fit into the socket while the daemon answers.
+# The maximum is the number of requests that fit into the socket while the daemon answers.
 _WINDOW = option("-c N", "Requests in flight in the second run [16].", range(2, 65), default=16)
 
 
@@ -250,7 +256,7 @@ def bench() -> None:
     """
 
 
-@command("bench set", options=_amount(1000) | _FOR)
+@command("bench set", options=_size_options(1000) | _FOR)
 def set_(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
     """Time writes, one by one and several in flight.
 
@@ -261,15 +267,15 @@ def set_(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
         scuttled bench set
         scuttled bench set -n 200 -c 32 --for 1s -j
     """
-    with _begin(settings, rounds=", twice", **options) as run:
+    with _bench_run(settings, rounds=", twice", **options) as run:
 
-        def begin(number: int) -> Callable[[], object]:
-            return run.client.begin("set", **run.write(number))
+        def send(number: int) -> Callable[[], object]:
+            return run.client.begin("set", **run.set_fields(number))
 
-        run.show(run.measure("set", begin), run.measure(f"set x{window}", begin, window))
+        run.show(run.measure("set", send), run.measure(f"set x{window}", send, window))
 
 
-@command("bench get", options=_amount(1000) | _FOR)
+@command("bench get", options=_size_options(1000) | _FOR)
 def get(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
     """Time reads, one by one and several in flight.
 
@@ -277,16 +283,16 @@ def get(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
         scuttled bench get
         scuttled bench get -n 200 -c 32 --for 1s -j
     """
-    with _begin(settings, **options) as run:
+    with _bench_run(settings, **options) as run:
 
-        def begin(number: int) -> Callable[[], object]:
+        def send(number: int) -> Callable[[], object]:
             return run.client.begin("get", model=run.model, key=run.key(number))
 
         run.load()
-        run.show(run.measure("get", begin), run.measure(f"get x{window}", begin, window))
+        run.show(run.measure("get", send), run.measure(f"get x{window}", send, window))
 
 
-@command("bench watch", options=_amount(500) | _FOR)
+@command("bench watch", options=_size_options(500) | _FOR)
 def watch(settings: Settings, **options: Any) -> None:
     """Time from a write until a watcher on this daemon has it.
 
@@ -295,7 +301,7 @@ def watch(settings: Settings, **options: Any) -> None:
         scuttled bench watch -n 50 -j
     """
     with (
-        _begin(settings, **options) as run,
+        _bench_run(settings, **options) as run,
         settings.connect() as watcher,
         closing(watcher.stream("watch", model=run.model)) as stream,
     ):
@@ -305,16 +311,16 @@ def watch(settings: Settings, **options: Any) -> None:
             if not any((row.op, row.key) == (op, key) for row in rows):
                 raise Unavailable("the daemon ended the watch")
 
-        def begin(number: int) -> Callable[[], object]:
-            answer = run.client.begin("set", **run.write(number))
+        def send(number: int) -> Callable[[], object]:
+            answer = run.client.begin("set", **run.set_fields(number))
             await_row("set", run.key(number))
             return answer
 
         await_row("live", "")
-        run.show(run.measure("watch", begin))
+        run.show(run.measure("watch", send))
 
 
-@command("bench converge", options=_amount(100) | _FOR)
+@command("bench converge", options=_size_options(100) | _FOR)
 def converge(settings: Settings, **options: Any) -> None:
     """Time from a write until all other members have it on disk.
 
@@ -326,11 +332,11 @@ def converge(settings: Settings, **options: Any) -> None:
         scuttled bench converge -n 20 -j
     """
     wait_s = settings.wait_s(TIMEOUT_S)
-    with _begin(settings, waits_for=1, **options) as run:
+    with _bench_run(settings, min_members=1, **options) as run:
         run.show(run.measure("converge", lambda n: partial(run.write_everywhere, n, wait_s)))
 
 
-@command("bench catch-up", options=_amount(10_000))
+@command("bench catch-up", options=_size_options(10_000))
 def catch_up(settings: Settings, **options: Any) -> None:
     """Time until many keys have reached all members.
 
@@ -342,19 +348,19 @@ def catch_up(settings: Settings, **options: Any) -> None:
         scuttled bench catch-up
         scuttled bench catch-up -n 1000 -j
     """
-    with _begin(settings, waits_for=0, **options) as run, settings.connect() as watcher:
-        begun = time.perf_counter()
+    with _bench_run(settings, min_members=0, **options) as run, settings.connect() as watcher:
+        start = time.perf_counter()
         run.load()
-        found = [figures("here", run.count, time.perf_counter() - begun)]
+        results = [figures("here", run.count, time.perf_counter() - start)]
         if run.members:
-            run.write_everywhere(0, settings.wait_s(_CATCH_UP_S))
-            found.append(figures("members", run.count, time.perf_counter() - begun))
-        begun = time.perf_counter()
+            run.write_everywhere(0, settings.wait_s(_CATCH_UP_TIMEOUT_S))
+            results.append(figures("members", run.count, time.perf_counter() - start))
+        start = time.perf_counter()
         count = 0
         with closing(watcher.stream("watch", model=run.model, snapshot=True)) as stream:
             for row in (ChangeRow.of(row) for part in stream for row in part):
                 if row.op == "live":
                     break
                 count += 1
-        found.append(figures("watcher", count, time.perf_counter() - begun))
-        run.show(*found)
+        results.append(figures("watcher", count, time.perf_counter() - start))
+        run.show(*results)

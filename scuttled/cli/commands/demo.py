@@ -1,4 +1,4 @@
-"""`scuttled demo`: what happens to three real daemons on this machine.
+"""`scuttled demo`: runs three real daemons on this machine through a split and a crash.
 
     a --- b --- c      each knows only its neighbours
 
@@ -49,8 +49,10 @@ NEIGHBOURS = {"a": "b", "b": "ac", "c": "b"}
 _PORTS = range(20_000, 32_000)
 
 # Variables that would give a node a path, setting or supervisor from outside the demo.
-_STRANGE: tuple[str, ...] = ("SCUTTLED_", "_SCUTTLED_", "LISTEN_", "WATCHDOG_", "NOTIFY_SOCKET")
-_STRANGE += ("STATE_DIRECTORY", "RUNTIME_DIRECTORY", "CONFIGURATION_DIRECTORY")
+_EXCLUDED_VARIABLES = (
+    *("SCUTTLED_", "_SCUTTLED_", "LISTEN_", "WATCHDOG_", "NOTIFY_SOCKET"),
+    *("STATE_DIRECTORY", "RUNTIME_DIRECTORY", "CONFIGURATION_DIRECTORY"),
+)
 
 
 class DemoNode:
@@ -71,12 +73,12 @@ class DemoNode:
 
     def launch(self) -> None:
         """Start the process. Ctrl-C does not reach it."""
-        environ = {k: v for k, v in os.environ.items() if not k.startswith(_STRANGE)}
+        environ = {k: v for k, v in os.environ.items() if not k.startswith(_EXCLUDED_VARIABLES)}
         # A signal between the start of the process and its registration would leave it running.
         with self._signals.deferred(), self._log.open("ab") as log:
             self._process = Child(self.command, stdin=DEVNULL, stdout=log, stderr=log, env=environ)
 
-    def answers(self, model: str) -> bool:
+    def try_connect(self, model: str) -> bool:
         """Return True once the node answers, and watch `model` from then on.
 
         Raises Unavailable if the process has ended.
@@ -84,10 +86,10 @@ class DemoNode:
         assert self._process is not None
         if self._process.poll() is not None:
             lines = self._log.read_text(errors="replace").splitlines()
-            words = [line.removeprefix("scuttled: ") for line in lines if line[:5] != "hint:"]
-            why = words[-1] if words else "no message"
+            messages = [line.removeprefix("scuttled: ") for line in lines if line[:5] != "hint:"]
+            reason = messages[-1] if messages else "no message"
             code = self._process.returncode
-            raise Unavailable(f"node {self.name} exited with code {code}: {why}")
+            raise Unavailable(f"node {self.name} exited with code {code}: {reason}")
         try:
             client = Client.connect([self.socket])
             client.hello()
@@ -113,7 +115,7 @@ class DemoNode:
             self._process.kill()
             self._process.wait()
 
-    def look(self) -> None:
+    def read_changes(self) -> None:
         """Process the rows of the watch that have arrived. Raises Unavailable if the node died."""
         while self.is_up and ((rows := self._watch.poll()) or self._watch.buffered()):
             for row in map(ChangeRow.of, rows):
@@ -130,12 +132,12 @@ class DemoNode:
 def demo_nodes(signals: DeferredSignals) -> Iterator[list[DemoNode]]:
     """Yield the nodes, which do not run yet. Kills them and removes their directory in the end."""
     # The path must be short enough for sockets.
-    longest = SOCKET_PATH_BYTES_MAX - len("/scuttled-demo-12345678/a.sock")
-    where = tempfile.gettempdir()
-    if len(os.fsencode(where)) > longest:
-        where = "/tmp"  # noqa: S108
+    parent_bytes_max = SOCKET_PATH_BYTES_MAX - len("/scuttled-demo-12345678/a.sock")
+    parent = tempfile.gettempdir()
+    if len(os.fsencode(parent)) > parent_bytes_max:
+        parent = "/tmp"  # noqa: S108
     try:
-        home = Path(tempfile.mkdtemp(prefix="scuttled-demo-", dir=where))
+        home = Path(tempfile.mkdtemp(prefix="scuttled-demo-", dir=parent))
     except OSError as error:
         raise CantCreate(f"can't create a directory for the nodes: {error}") from None
     ports = filter(_is_free, random.sample(_PORTS, len(_PORTS)))
@@ -170,10 +172,10 @@ def _is_free(port: int) -> bool:
     return True
 
 
-# --- what the nodes hold and write ---
+# --- the data ---
 
-NEWS = 100  # keys that a and c each write while b is dead
-GONE_MAX = 10  # keys that a deletes while b is dead
+SPLIT_WRITES = 100  # keys that a and c each write while b is dead
+SPLIT_DELETES_MAX = 10  # keys that a deletes while b is dead
 
 _FILES_MAX = 2000  # reading all files of Python's library would take longer than the demo
 _GREETING = "greeting"  # the only key that both a and c write
@@ -184,12 +186,12 @@ def digest(state: State) -> str:
     return hashlib.sha256(repr(sorted(state.items())).encode()).hexdigest()[:12]
 
 
-def differing(one: State, other: State) -> list[str]:
+def differing_keys(left: State, right: State) -> list[str]:
     """Return the keys that differ between two states, sorted."""
-    return sorted(key for key in one.keys() | other.keys() if one.get(key) != other.get(key))
+    return sorted(key for key in left.keys() | right.keys() if left.get(key) != right.get(key))
 
 
-def inventory(limit: int | None) -> dict[str, str]:
+def sample_entries(limit: int | None) -> dict[str, str]:
     """Return at most `limit` keys to write: files of Python's library, with their checksums."""
     root = Path(os.__file__).parent
     paths = [
@@ -201,13 +203,15 @@ def inventory(limit: int | None) -> dict[str, str]:
     }
 
 
-def news(name: str) -> dict[str, str]:
+def split_entries(name: str) -> dict[str, str]:
     """Return the keys that a node writes while it is cut off. The last is written by both nodes."""
-    values = {f"{name}/{number:03}": "written while b was dead" for number in range(1, NEWS + 1)}
+    values = {
+        f"{name}/{number:03}": "written while b was dead" for number in range(1, SPLIT_WRITES + 1)
+    }
     return {**values, _GREETING: f"hello from {name}"}
 
 
-def _greeting(state: State) -> str:
+def _greeting_author(state: State) -> str:
     """Return the name of the node whose greeting is in a state, or ""."""
     return state.get(_GREETING, ("", b"", ""))[1].decode().removeprefix("hello from ")
 
@@ -215,7 +219,7 @@ def _greeting(state: State) -> str:
 # --- the steps ---
 
 START_S = 20.0  # how long a process may take to answer; generous, for busy machines
-IDLE_S = 10.0  # if nodes still differ after so long without a change, they will not converge
+IDLE_S = 10.0  # nodes that differ and have not changed for this long will not converge
 
 _INDENT = 8  # columns for the name of a step
 _BAR_MAX = 40
@@ -243,42 +247,46 @@ class Demo:
         self.begin("start", "three daemons run in a chain a - b - c: a and c connect only to b")
         answer_ms = self._start(a, b, c)
         b.client.request("wait", peers=2, wait_s=START_S)
-        linked_ms = self._ms()
-        result = f"all answer after {spell(answer_ms)}, and are linked after {spell(linked_ms)}"
+        linked_ms = self._elapsed_ms()
+        result = (
+            f"all answer after {format_ms(answer_ms)}, and are linked after {format_ms(linked_ms)}"
+        )
         self.end([result], self._processes(), answer_ms=answer_ms, linked_ms=linked_ms)
 
         count = len(entries)
         self.begin("load", f"a writes {counted(count)}: files of Python's library, with checksums")
         a.client.set_many(entries, model=model)
         converged, fields = self._converge(lambda: len(a.held) == count)
-        self.end([converged], self._held(), **fields)
+        self.end([converged], self._contents(), **fields)
 
         self.begin("split", "b is killed; a and c can't reach each other, but keep writing")
         b.kill()
-        gone = [*entries][: min(GONE_MAX, count // 2)]
-        if gone:
-            a.client.delete(*gone, model=model)
+        to_delete = [*entries][: min(SPLIT_DELETES_MAX, count // 2)]
+        if to_delete:
+            a.client.delete(*to_delete, model=model)
         for node in (a, c):
-            node.client.set_many(news(node.name), model=model)
-        self._await(lambda: all(_greeting(node.held) == node.name for node in (a, c)))
-        apart = len(differing(a.held, c.held))
-        deleted = f" and deleted {len(gone)}" if gone else ""
+            node.client.set_many(split_entries(node.name), model=model)
+        self._await(lambda: all(_greeting_author(node.held) == node.name for node in (a, c)))
+        differing_count = len(differing_keys(a.held, c.held))
+        deleted = f" and deleted {len(to_delete)}" if to_delete else ""
+        written = SPLIT_WRITES + 1  # with the greeting
         results = [
-            f"a wrote {NEWS + 1} keys{deleted}, c wrote {NEWS + 1}; one key was written by both",
-            f"a and c differ in {counted(apart)}",
+            f"a wrote {written} keys{deleted}, c wrote {written}; one key was written by both",
+            f"a and c differ in {counted(differing_count)}",
         ]
-        self.end(results, self._held(), differing=apart, deleted=len(gone), written=NEWS + 1)
+        fields = {"differing": differing_count, "deleted": len(to_delete), "written": written}
+        self.end(results, self._contents(), **fields)
 
         self.begin("heal", "b is restarted with the same command")
         answer_ms = self._start(b)
         converged, fields = self._converge()
-        later = _greeting(a.held)
+        winner = _greeting_author(a.held)
         results = [
-            f"b answers after {spell(answer_ms)}",
+            f"b answers after {format_ms(answer_ms)}",
             converged,
-            f"the key that both wrote has the later value on all nodes, that of {later}",
+            f"the key that both wrote has the later value on all nodes, that of {winner}",
         ]
-        self.end(results, self._held(), answer_ms=answer_ms, **fields)
+        self.end(results, self._contents(), answer_ms=answer_ms, **fields)
 
         self.begin("crash", "all three are killed, and only b is restarted")
         # An update from a peer only survives a crash once it is on disk here.
@@ -289,9 +297,11 @@ class Demo:
         self._began = time.monotonic()
         answer_ms = self._start(b)
         self._await(lambda: b.held == before, {"b before": before})
-        result = f"b answers after {spell(answer_ms)}, with the same keys as before, from its disk"
+        result = (
+            f"b answers after {format_ms(answer_ms)}, with the same keys as before, from its disk"
+        )
         fields = {"answer_ms": answer_ms, "keys": len(before), "digest": digest(before)}
-        self.end([result], self._held(), **fields)
+        self.end([result], self._contents(), **fields)
 
     def keep(self, program: str) -> None:
         """Restart the nodes that the last step has killed, and print how to connect to them."""
@@ -312,7 +322,7 @@ class Demo:
 
     # -- shared by the steps
 
-    def _ms(self, now: float | None = None) -> float:
+    def _elapsed_ms(self, now: float | None = None) -> float:
         """Return the time since the step began, in milliseconds."""
         passed_s = (time.monotonic() if now is None else now) - self._began
         return round(max(passed_s, 0.0) * 1000, 1)
@@ -322,49 +332,50 @@ class Demo:
         for node in nodes:
             node.launch()
         waiting = [*nodes]
-        until = time.monotonic() + START_S
-        while waiting := [node for node in waiting if not node.answers(self._settings.model)]:
-            if time.monotonic() > until:
+        deadline = time.monotonic() + START_S
+        while waiting := [node for node in waiting if not node.try_connect(self._settings.model)]:
+            if time.monotonic() > deadline:
                 names = " and ".join(node.name for node in waiting)
                 raise TimedOut(f"node {names} did not answer in {START_S:g} s")
             time.sleep(0.01)
-        return self._ms()
+        return self._elapsed_ms()
 
     def _await(
-        self, done: Callable[[], bool], others: Mapping[str, State] = MappingProxyType({})
+        self, done: Callable[[], bool], expected: Mapping[str, State] = MappingProxyType({})
     ) -> None:
-        """Wait until `done` returns True. Raises Refused if the nodes stop changing before.
+        """Wait until `done` returns True. Raises Refused if the nodes stop changing first.
 
-        The error names the keys that differ between the nodes, and `others`.
+        The error names the keys that differ between the nodes and the `expected` states.
         """
         poller = select.poll()
         running = [node for node in self.nodes if node.is_up]
         for node in running:
             poller.register(node.client, select.POLLIN)
-            node.look()
+            node.read_changes()
         while not done():
             if not poller.poll(self._idle_s * 1000):
-                states = {**others, **{node.name: node.held for node in running}}
-                found = []
-                for one, other in combinations(states, 2):
-                    if keys := differing(states[one], states[other]):
-                        shown = ", ".join([*keys[:3], *["…"] * (len(keys) > 3)])
-                        found.append(f"{one} and {other} differ in {counted(len(keys))} ({shown})")
-                why = "; ".join(found) or "a step is not finished"
-                raise Refused(f"the nodes did not converge: {why}")
+                states = {**expected, **{node.name: node.held for node in running}}
+                differences = []
+                for left, right in combinations(states, 2):
+                    if keys := differing_keys(states[left], states[right]):
+                        sample = ", ".join(keys[:3]) + (", …" if len(keys) > 3 else "")
+                        count = counted(len(keys))
+                        differences.append(f"{left} and {right} differ in {count} ({sample})")
+                reason = "; ".join(differences) or "a step is not finished"
+                raise Refused(f"the nodes did not converge: {reason}")
             for node in running:
-                node.look()
+                node.read_changes()
 
     def _converge(self, done: Callable[[], bool] = lambda: True) -> tuple[str, Fields]:
         """Wait until `done` returns True and all nodes hold the same.
 
-        Returns when the last change reached a node: as a result, and as fields.
+        Returns a sentence and JSON fields that say how long the last change took to arrive.
         """
         held = self.nodes[0].held
         self._await(lambda: done() and all(node.held == held for node in self.nodes))
-        same_ms = self._ms(max(node.changed_at for node in self.nodes))
+        same_ms = self._elapsed_ms(max(node.changed_at for node in self.nodes))
         all_keys = f"{counted(len(held))} ({digest(held)})"
-        result = f"converged after {spell(same_ms)}: all three have the same {all_keys}"
+        result = f"converged after {format_ms(same_ms)}: all three have the same {all_keys}"
         return result, {"same_ms": same_ms, "keys": len(held), "digest": digest(held)}
 
     # -- reports
@@ -374,8 +385,8 @@ class Demo:
         self._began = time.monotonic()
         self._heading = {"step": name, "what": what}
         if self._settings.form == "table":
-            front = self._settings.paint(name.ljust(_INDENT), "1")
-            output.write("\n" + output.hanging(front, what, _INDENT))
+            label = self._settings.paint(name.ljust(_INDENT), "1")
+            output.write("\n" + output.hanging(label, what, _INDENT))
             output.flush()
 
     def end(self, results: Sequence[str], nodes: Sequence[Fields] = (), **fields: object) -> None:
@@ -388,22 +399,23 @@ class Demo:
             parts = filter(None, [self._heading["what"], texts, *results])
             output.write(f"{self._heading['step']}: {'; '.join(parts)}\n")
         else:
-            most = max([1, *(node.get("keys", 0) for node in nodes)])
-            length = max(min(_BAR_MAX, (output.width() or 80) - 54), 4)
+            keys_max = max([1, *(node.get("keys", 0) for node in nodes)])
+            bar_width = max(min(_BAR_MAX, (output.width() or 80) - 54), 4)
             for node in nodes:
                 bar = ""
                 if "keys" in node:
-                    full, whole = (round(length * node[k] / most) for k in ("same", "keys"))
-                    bar = self._settings.paint("━" * full, "32")
-                    bar += self._settings.paint("╌" * (whole - full), "33")
-                    bar += " " * (length - whole + 2)
+                    same_width = round(bar_width * node["same"] / keys_max)
+                    total_width = round(bar_width * node["keys"] / keys_max)
+                    bar = self._settings.paint("━" * same_width, "32")
+                    bar += self._settings.paint("╌" * (total_width - same_width), "33")
+                    bar += " " * (bar_width - total_width + 2)
                 output.write(f"{margin}{node['name']}  {bar}{_describe(node)}\n")
             for result in results:
                 text = output.hanging(margin, result, _INDENT).rstrip("\n")
                 output.write(self._settings.paint(text, "32") + "\n")
         output.flush()
 
-    def _held(self) -> list[Fields]:
+    def _contents(self) -> list[Fields]:
         """Return what each node holds, and when its last change of this step arrived."""
         held = [node.held.items() for node in self.nodes if node.is_up]
         same = sum(all(entry in other for other in held) for entry in held[0])
@@ -411,18 +423,23 @@ class Demo:
         for node in self.nodes:
             state: Fields = {"signal": "SIGKILL"}
             if node.is_up:
-                state = {"keys": len(node.held), "same": same, "ms": self._ms(node.changed_at)}
-                state["digest"] = digest(node.held)
+                ms = self._elapsed_ms(node.changed_at)
+                state = {
+                    "keys": len(node.held),
+                    "same": same,
+                    "ms": ms,
+                    "digest": digest(node.held),
+                }
             facts.append({"name": node.name, "pid": node.pid, **state})
         return facts
 
     def _processes(self) -> list[Fields]:
         """Return the process, address and files of each node."""
         names = ("name", "pid", "node", "listen", "data")
-        found = [(node, node.client.request("status")) for node in self.nodes]
+        statuses = [(node, node.client.request("status")) for node in self.nodes]
         return [
             {**{n: status[n] for n in names}, "socket": node.socket, "command": node.command}
-            for node, status in found
+            for node, status in statuses
         ]
 
 
@@ -432,10 +449,10 @@ def _describe(node: Fields) -> str:
         return f"killed: {node['signal']} to pid {node['pid']}"
     if "listen" in node:
         return f"pid {node['pid']}, {node['listen']}"
-    return f"{counted(node['keys'])}, {node['digest']}, {spell(node['ms'])}"
+    return f"{counted(node['keys'])}, {node['digest']}, {format_ms(node['ms'])}"
 
 
-def spell(ms: float) -> str:
+def format_ms(ms: float) -> str:
     """Return milliseconds as text with useful precision: `3.4 ms`, `27 ms`, `1.06 s`."""
     if ms < 9.95:
         return f"{ms:.1f} ms"
@@ -463,7 +480,7 @@ def demo(
         scuttled demo --keys 100 -j
         scuttled demo --keep
     """
-    gone = "the nodes and their directory are removed"
+    removed = "the nodes and their directory are removed"
     began = time.monotonic()
     program = as_typed("scuttled")
     signals = DeferredSignals()
@@ -471,18 +488,18 @@ def demo(
         with signals.installed():
             with demo_nodes(signals) as nodes, signals.interruptible():
                 demo = Demo(nodes, settings, settings.timeout_s or IDLE_S)
-                demo.play(inventory(keys))
+                demo.play(sample_entries(keys))
                 if keep:
                     demo.keep(program)
                     signals.wait_for(None)
             signals.check()  # a signal may have come while the nodes were removed
     except Exit:
-        after_keys = "\n" if output.is_watched() else ""  # the terminal has echoed ^C on this line
+        newline = "\n" if output.is_watched() else ""  # the terminal has echoed ^C on this line
         if not settings.quiet:
-            output.show(f"{after_keys}scuttled: stopped: {gone}")
+            output.show(f"{newline}scuttled: stopped: {removed}")
         raise
     took_ms = round((time.monotonic() - began) * 1000)
-    demo.begin("done", f"{gone}: {spell(took_ms)} in all")
+    demo.begin("done", f"{removed}: {format_ms(took_ms)} in all")
     demo.end([], ms=took_ms)
     if not settings.json and not settings.quiet:
         output.show(

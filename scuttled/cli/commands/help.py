@@ -23,11 +23,11 @@ from scuttled.errors import StorageError, UsageError, did_you_mean
 
 README = "readme"
 COLUMNS = 80
-_SECTIONS_NAMED = 4  # besides the one that is shown
+_OTHER_SECTIONS_MAX = 4  # search results that are named below the one that is shown
 _PAGER_OPTIONS = "FRX"  # default options of less: it exits at once if the text fits the screen
 
 
-def _complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+def _complete_topic(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
     if ctx.params.get("topic"):
         return []
     return [name for name in (*topics(), *COMMANDS) if name.startswith(incomplete)]
@@ -35,7 +35,7 @@ def _complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> li
 
 @command("help", no_batch="run it on its own")
 def help(
-    settings: Settings, topic: tuple[str, ...] = argument("[TOPIC...]", complete=_complete)
+    settings: Settings, topic: tuple[str, ...] = argument("[TOPIC...]", complete=_complete_topic)
 ) -> None:
     """Show the documentation on TOPIC, or the help of a command.
 
@@ -52,45 +52,46 @@ def help(
     """
     pages = topics()
     if not topic:
-        _list(settings, pages)
+        _show_index(settings, pages)
         return
     name = topic[0].lower().removesuffix(".md").rpartition("/")[2]
     if len(topic) == 1 and name in pages:
-        found = text(pages[name], pages)
+        content = render_page(pages[name], pages)
     else:
         name = " ".join(topic)
         try:
-            found = _help_of(topic, pages)
-        except UsageError:
+            content = _command_help(topic, pages)
+        except UsageError:  # not a command, so it may be a question
             sections = search(topic, pages)
             if not sections:
                 raise
             name = sections[0].topic
-            places = [f"From: scuttled help {name}"]
-            also = [f"{other.topic} ({other.heading})" for other in sections[1:]][:_SECTIONS_NAMED]
-            places += [f"Also: {', '.join(also)}"] if also else []
-            ends = "".join(
-                f"{fill(place, COLUMNS, subsequent_indent=' ' * 6)}\n" for place in places
+            notes = [f"From: scuttled help {name}"]
+            if others := sections[1 : 1 + _OTHER_SECTIONS_MAX]:
+                headings = ", ".join(f"{other.topic} ({other.heading})" for other in others)
+                notes.append(f"Also: {headings}")
+            footer = "".join(
+                f"{fill(note, COLUMNS, subsequent_indent=' ' * 6)}\n" for note in notes
             )
-            found = f"{sections[0].text.rstrip()}\n\n{ends}"
+            content = f"{sections[0].text.rstrip()}\n\n{footer}"
     if settings.json:
-        output.emit({"topic": name, "text": found})
+        output.emit({"topic": name, "text": content})
     elif settings.form == "table":
-        _page(found)
+        _page(content)
     else:
-        output.write(found)
+        output.write(content)
 
 
-def _list(settings: Settings, pages: Mapping[str, str]) -> None:
-    """List all topics and commands."""
+def _show_index(settings: Settings, pages: Mapping[str, str]) -> None:
     from scuttled.cli.cli import cli
 
     titles = {name: page.partition("\n")[0].lstrip("# ") for name, page in pages.items()}
     titles[README] = "Overview, installation and recipes"  # its heading is the name of the program
     rows = [("topic", name, title) for name, title in titles.items()]
     for name in COMMANDS:
-        found = cli.get_command(click.Context(cli), name)
-        rows.append(("command", name, found.get_short_help_str(limit=80) if found else ""))
+        subcommand = cli.get_command(click.Context(cli), name)
+        summary = subcommand.get_short_help_str(limit=80) if subcommand else ""
+        rows.append(("command", name, summary))
     if settings.form == "table":
         header = ["TOPIC", "CONTENTS: scuttled help TOPIC"]
         _page(output.table(header, [row[1:] for row in rows], columns=output.width()))
@@ -108,7 +109,7 @@ def _page(text: str) -> None:
     click.echo_via_pager(text.removesuffix("\n"))  # it adds a newline
 
 
-def _help_of(words: tuple[str, ...], pages: Iterable[str]) -> str:
+def _command_help(words: tuple[str, ...], pages: Iterable[str]) -> str:
     """Return the help of a command or subcommand.
 
     Raises UsageError, which names a similar topic or command, if it does not exist.
@@ -119,11 +120,12 @@ def _help_of(words: tuple[str, ...], pages: Iterable[str]) -> str:
     ctx = click.Context(cli, info_name="scuttled", **cli.context_settings)
     for word in words:
         names = command.list_commands(ctx) if isinstance(command, click.Group) else []
-        inner = command.get_command(ctx, word) if isinstance(command, click.Group) else None
-        if word not in names or inner is None:
-            meant = did_you_mean(word.lower(), [*names, *(pages if command is cli else ())])
-            raise UsageError(f"no help on {' '.join(words)!r:.200}{meant}", hint="scuttled help")
-        command = inner
+        subcommand = command.get_command(ctx, word) if isinstance(command, click.Group) else None
+        if word not in names or subcommand is None:
+            suggestion = did_you_mean(word.lower(), [*names, *(pages if command is cli else ())])
+            message = f"no help on {' '.join(words)!r:.200}{suggestion}"
+            raise UsageError(message, hint="scuttled help")
+        command = subcommand
         ctx = click.Context(command, info_name=word, parent=ctx)
     return command.get_help(ctx) + "\n"
 
@@ -149,74 +151,78 @@ def topics() -> dict[str, str]:
         raise StorageError(f"cannot read {error.filename}: {error.strerror}") from error
 
 
-def text(source: str, known: Container[str]) -> str:
+def render_page(source: str, known: Container[str]) -> str:
     """Return a page, or a part of it, to be read in a terminal.
 
     Links to topics in `known` become the commands that show them.
     """
 
-    def shown(link: re.Match[str]) -> str:
-        message, where = link.groups()
-        page = _PAGE.fullmatch(where)
-        if where.startswith("#"):  # within the page
-            return message
+    def replace_link(link: re.Match[str]) -> str:
+        label, target = link.groups()
+        page = _PAGE.fullmatch(target)
+        if target.startswith("#"):  # within the page
+            return label
         if page is None or page[1].lower() not in known:
             return link[0]
-        return f"{message} (scuttled help {page[1].lower()})"
+        return f"{label} (scuttled help {page[1].lower()})"
 
-    return "".join(f"{line}\n" for line in _lines(_LINK.sub(shown, source).splitlines()))
+    lines = _LINK.sub(replace_link, source).splitlines()
+    return "".join(f"{line}\n" for line in _wrap_markdown(lines))
 
 
 _ITEM = re.compile(r" *(?:[*-]|\d+\.) ")
-_OTHER = re.compile(r"$|#|\||```| *(?:[*-]|\d+\.) ")  # lines that end a paragraph
+_PARAGRAPH_END = re.compile(r"$|#|\||```| *(?:[*-]|\d+\.) ")
 _CELL_END = re.compile(r"(?<!\\)\|")
 _GAP = 2  # spaces between columns
 
 _wrap = partial(wrap, break_long_words=False, break_on_hyphens=False)
 
 
-def _lines(lines: Sequence[str]) -> Iterator[str]:
+def _wrap_markdown(lines: Sequence[str]) -> Iterator[str]:
     """Yield the lines of Markdown, wrapped. Examples are kept."""
-    at = 0
-    while at < len(lines):
-        begin, line = at, lines[at]
-        at += 1
+    index = 0
+    while index < len(lines):
+        start, line = index, lines[index]
+        index += 1
         if line.startswith("```"):
-            while at < len(lines) and not lines[at].startswith("```"):
-                at += 1
-            at += 1
-            yield from lines[begin:at]
+            while index < len(lines) and not lines[index].startswith("```"):
+                index += 1
+            index += 1
+            yield from lines[start:index]
         elif line.startswith("|"):
-            while at < len(lines) and lines[at].startswith("|"):
-                at += 1
-            yield from _table([_CELL_END.split(row)[1:-1] for row in lines[begin:at]])
+            while index < len(lines) and lines[index].startswith("|"):
+                index += 1
+            yield from _wrap_table([_CELL_END.split(row)[1:-1] for row in lines[start:index]])
         elif not line or line.startswith(("#", "    ")):
             yield line
         else:
-            while at < len(lines) and not _OTHER.match(lines[at]):
-                at += 1
+            while index < len(lines) and not _PARAGRAPH_END.match(lines[index]):
+                index += 1
             item = _ITEM.match(line)
             indent = " " * len(item[0]) if item else ""
-            message = " ".join(part.strip() for part in lines[begin:at])
-            first = line[: len(line) - len(line.lstrip())]
-            yield from _wrap(message, COLUMNS, initial_indent=first, subsequent_indent=indent)
+            paragraph = " ".join(part.strip() for part in lines[start:index])
+            margin = line[: len(line) - len(line.lstrip())]
+            yield from _wrap(paragraph, COLUMNS, initial_indent=margin, subsequent_indent=indent)
 
 
-def _table(rows: list[list[str]]) -> Iterator[str]:
+def _wrap_table(rows: list[list[str]]) -> Iterator[str]:
     """Yield a table whose first two rows are the header and the line below it."""
     header, _, *body = [[cell.strip().replace(r"\|", "|") for cell in row] for row in rows]
     columns = [*zip(*([header] if any(header) else []), *body, strict=False)]
     widths = [max(map(len, cells)) for cells in columns]
-    least = [max(len(word) for cell in cells for word in cell.split() or [""]) for cells in columns]
+    min_widths = [
+        max(len(word) for cell in cells for word in cell.split() or [""]) for cells in columns
+    ]
+    # Narrow the widest column until the table fits.
     while sum(widths) > COLUMNS - _GAP * (len(widths) - 1):
-        wide = [at for at in range(len(widths)) if widths[at] > least[at]]
-        if not wide:
+        shrinkable = [index for index in range(len(widths)) if widths[index] > min_widths[index]]
+        if not shrinkable:
             break  # a long word is not broken
-        widths[max(wide, key=widths.__getitem__)] -= 1
-    is_first_cut = any(len(row[0]) > widths[0] for row in body)
-    shown = [header, ["-" * width for width in widths]] if any(header) else []
-    for number, row in enumerate([*shown, *body], -len(shown)):
-        if number > 0 and is_first_cut:
+        widths[max(shrinkable, key=widths.__getitem__)] -= 1
+    is_first_wrapped = any(len(row[0]) > widths[0] for row in body)
+    header_rows = [header, ["-" * width for width in widths]] if any(header) else []
+    for number, row in enumerate([*header_rows, *body], -len(header_rows)):
+        if number > 0 and is_first_wrapped:
             yield ""  # otherwise one could not see where a row begins
         wrapped = [_wrap(cell, width) for cell, width in zip(row, widths, strict=False)]
         for parts in zip_longest(*wrapped, fillvalue=""):
@@ -228,14 +234,23 @@ def _table(rows: list[list[str]]) -> Iterator[str]:
 
 # Questions are mostly about running scuttled, then about programs that use it. The pages that are
 # in neither list are for people who change it.
-_RUNNING = ("backup", "machines", "operations", "security", "troubleshooting")
-_USING = ("client", "commands", "comparison", "data-types", "http", "library", "npm", "render")
-_SMALL = frozenset(
+_OPERATOR_TOPICS = ("backup", "machines", "operations", "security", "troubleshooting")
+_PROGRAMMER_TOPICS = (
+    "client",
+    "commands",
+    "comparison",
+    "data-types",
+    "http",
+    "library",
+    "npm",
+    "render",
+)
+_STOP_WORDS = frozenset(
     "a after all an and another are be behind can do does for from get has have how i if in is it"
     " mean means must my now of on one or scuttled should the there to use was what when where"
     " which who why with".split()
 )
-_SAME = {"node": "(?:node|machine)", "machine": "(?:node|machine)"}
+_SYNONYMS = {"node": "(?:node|machine)", "machine": "(?:node|machine)"}
 _SECTION = re.compile(r"(?m)^(?=##+ )")
 
 
@@ -247,38 +262,39 @@ class Section(NamedTuple):
     text: str
 
 
-def search(question: Sequence[str], known: Mapping[str, str]) -> list[Section]:
-    """Return the sections that contain most words of a question, the best answer first.
+def search(question: Sequence[str], pages: Mapping[str, str]) -> list[Section]:
+    """Return the sections that contain more than half of a question's words, the best one first.
 
-    Of these, sections that have the words in their heading come first, then those that have them at
-    the beginning of a row or an item, then those that mention them most often.
+    Sections with more of the words rank higher. Ties go to those that have the words in their
+    heading, then at the beginning of a row or an item, then to those that mention them most often.
     """
     words = [word.strip("?,.!").lower() for word in " ".join(question).split()]
-    words = [word for word in words if word not in _SMALL] or words
+    words = [word for word in words if word not in _STOP_WORDS] or words
     # The beginning of a word is enough, and "machines" also finds "machine".
     stems = [word.removesuffix("s") for word in words if len(word) > 1]
-    patterns = [re.compile(rf"(?i)(?<![a-z]){_SAME.get(s, re.escape(s))}") for s in stems]
-    found = []
-    for topic, page in known.items():
+    patterns = [re.compile(rf"(?i)(?<![a-z]){_SYNONYMS.get(s, re.escape(s))}") for s in stems]
+    ranked = []
+    for topic, page in pages.items():
         title, _, _ = page.partition("\n")
         for source in _SECTION.split(page):
             heading, _, _ = source.partition("\n")
             # "Restore" on the page "Backup" is about restoring a backup.
-            is_named = any(pattern.search(heading) for pattern in patterns)
-            named = f"{heading} {title}" if is_named else ""
-            heads = "\n".join(re.findall(r"(?m)^(?:\|[^|]*|\* \*\*.*?\*\*)", source))
-            absent = sum(not pattern.search(source + named) for pattern in patterns)
-            if absent * 2 >= len(patterns):
+            in_heading = any(pattern.search(heading) for pattern in patterns)
+            titles = f"{heading} {title}" if in_heading else ""
+            row_starts = "\n".join(re.findall(r"(?m)^(?:\|[^|]*|\* \*\*.*?\*\*)", source))
+            missing_in_text = sum(not pattern.search(source + titles) for pattern in patterns)
+            if missing_in_text * 2 >= len(patterns):
                 continue
-            rank = (
-                absent,
-                missing := sum(not pattern.search(named) for pattern in patterns),
-                0 if topic in _RUNNING else 1 if topic in _USING else 2,
+            missing_in_titles = sum(not pattern.search(titles) for pattern in patterns)
+            rank = (  # lower is better
+                missing_in_text,
+                missing_in_titles,
+                0 if topic in _OPERATOR_TOPICS else 1 if topic in _PROGRAMMER_TOPICS else 2,
                 source.startswith("# "),  # the introduction of a page
-                0 if missing else len(heading),  # the shortest is the most exact
-                sum(not pattern.search(heads) for pattern in patterns),
+                0 if missing_in_titles else len(heading),  # the shortest is the most exact
+                sum(not pattern.search(row_starts) for pattern in patterns),
                 -sum(len(pattern.findall(source)) for pattern in patterns) / len(source),
             )
-            found.append((rank, Section(topic, heading.lstrip("# "), source)))
-    found.sort(key=lambda pair: pair[0])
-    return [section._replace(text=text(section.text, known)) for _, section in found]
+            ranked.append((rank, Section(topic, heading.lstrip("# "), source)))
+    ranked.sort(key=lambda pair: pair[0])
+    return [section._replace(text=render_page(section.text, pages)) for _, section in ranked]

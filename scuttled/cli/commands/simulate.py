@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from scuttled.simulation import Outcome, Summary
 
 _SPREAD_NODES = 1000
-_SHOWN_MAX = 10  # violations that are shown in words
-_ENOUGH = 200  # after this many runs, every fault that can be drawn has happened
-_LONG_S = 60.0  # virtual time from which on a run takes long enough to announce it
+_VIOLATIONS_SHOWN_MAX = 10
+_RUNS_FOR_ALL_FAULTS = 200  # this many runs with random faults include every kind of fault
+_LONG_S = 60.0  # a run with this much virtual time is slow, so it is announced
 _NODES_MAX = 64  # each node is a whole daemon in this process
-_GOES_WITH = {
+_OPTIONS_BY_MODE = {
     "a cluster": {"seeds", "nodes", "for", "faults", "jobs"},
     "--paper": {"plot"},
     "--spread": {"nodes"},
@@ -71,10 +71,10 @@ def simulate(
     mode = "--paper" if paper else "--spread" if spread else "a cluster"
     options = {"seeds": seeds, "nodes": nodes, "for": for_s, "faults": faults, "jobs": jobs}
     for name, value in {**options, "plot": plot}.items():
-        if value is not None and name not in _GOES_WITH[mode]:
+        if value is not None and name not in _OPTIONS_BY_MODE[mode]:
             raise UsageError(f"--{name} cannot be used with {mode}")
     if not (paper or spread):
-        _simulate(settings, seed, seeds, nodes, for_s, faults, jobs)
+        _simulate_cluster(settings, seed, seeds, nodes, for_s, faults, jobs)
         return
     path = None
     if paper:
@@ -89,25 +89,26 @@ def simulate(
         result = experiments.EXPERIMENTS[paper](seed)
         if path is not None:
             report.draw(result, path)
-        found = report.findings_of(result)
+        findings = report.findings_of(result)
     else:
         from scuttled.paper.spread import spread as measure
 
-        found = measure(nodes or _SPREAD_NODES, seed).findings()
+        findings = measure(nodes or _SPREAD_NODES, seed).findings()
     if settings.json:
-        for fields in found.objects:
+        for fields in findings.objects:
             output.emit(fields)
     else:
-        cells = {title: lambda pair, at=at: pair[0][at] for at, title in enumerate(found.header)}
-        pairs = [*zip(found.rows, found.lines, strict=True)]
+        # Each record is a pair: a row of the table, and the columns of its line in a pipe.
+        cells = {title: lambda pair, i=i: pair[0][i] for i, title in enumerate(findings.header)}
+        pairs = [*zip(findings.rows, findings.lines, strict=True)]
         settings.show(pairs, cells, lambda pair: pair[1])
     output.flush()
-    settings.say(found.verdict)
+    settings.say(findings.verdict)
     if path is not None:
         settings.say(f"drawn: {path}")
 
 
-def _simulate(
+def _simulate_cluster(
     settings: Settings,
     seed: int,
     seeds: int | None,
@@ -166,12 +167,12 @@ def _simulate(
         for run in run_many(plan, range(seed, seed + seeds), jobs or cores):
             summary.add(run)
             progress.advance(1)
-            if run.violation and len(summary.failed) <= _SHOWN_MAX:
+            if run.violation and len(summary.failed) <= _VIOLATIONS_SHOWN_MAX:
                 settings.say(f"violated: {run.violation}")
     _show_run(settings, summary)
-    drawn = chosen is None and summary.runs >= _ENOUGH
-    if never := [name for name in DESCRIPTIONS if drawn and not summary.counts[name]]:
-        raise Refused(f"in {summary.runs:,} runs this never happened: {' '.join(never)}")
+    if chosen is None and summary.runs >= _RUNS_FOR_ALL_FAULTS:
+        if missing := [name for name in DESCRIPTIONS if not summary.counts[name]]:
+            raise Refused(f"in {summary.runs:,} runs this never happened: {' '.join(missing)}")
     if summary.failed:
         raise Refused(
             f"{len(summary.failed):,} of {summary.runs:,} runs violated a guarantee",
@@ -183,21 +184,21 @@ def _simulate(
     )
 
 
-def _show_run(settings: Settings, found: "Outcome | Summary") -> None:
+def _show_run(settings: Settings, result: "Outcome | Summary") -> None:
     """Print the faults and checks of a run, and how often each occurred."""
     from scuttled.simulation import DESCRIPTIONS
 
     if settings.json:
-        output.emit({name: getattr(found, name) for name in found.__slots__})
+        output.emit({name: getattr(result, name) for name in result.__slots__})
     else:
         names = ("kind", "times", "fault", "what")
-        counts = found.counts
+        counts = result.counts
         rows = [
             ("happened", counts[name], name, DESCRIPTIONS[name])
             for name in DESCRIPTIONS
             if name in counts
         ]
-        rows += [("checked", times, "", message) for message, times in sorted(found.checks.items())]
+        rows += [("checked", times, "", check) for check, times in sorted(result.checks.items())]
         records = [dict(zip(names, row, strict=True)) for row in rows]
         cells = {name.upper(): itemgetter(name) for name in names}
         settings.show(records, cells, " ".join(names), unknown="-")

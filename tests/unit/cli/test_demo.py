@@ -26,7 +26,7 @@ def test_states_that_differ_have_different_digests():
     rows = [("text", b"3", "7.n.1"), ("bytes", b"1", "7.n.1"), ("text", b"1", "9.n.1")]
     others = [{"a": STATE["a"]}, {}, *({**STATE, "a": row} for row in rows)]
     assert len({demo.digest(state) for state in [STATE, *others]}) == 6
-    assert demo.differing(STATE, others[-1]) == ["a"], "a revision is a difference, too"
+    assert demo.differing_keys(STATE, others[-1]) == ["a"], "a revision is a difference, too"
 
 
 def test_nodes_that_stay_different_are_an_error_that_names_the_keys():
@@ -34,7 +34,9 @@ def test_nodes_that_stay_different_are_an_error_that_names_the_keys():
     idle, other = socket.socketpair()
     with idle, other:
         nodes = [
-            SimpleNamespace(name=name, is_up=True, held=held, client=idle, look=lambda: None)
+            SimpleNamespace(
+                name=name, is_up=True, held=held, client=idle, read_changes=lambda: None
+            )
             for name, held in (("a", full), ("b", full), ("c", {}))
         ]
         with pytest.raises(Refused) as caught:
@@ -46,15 +48,15 @@ def test_nodes_that_stay_different_are_an_error_that_names_the_keys():
 
 
 def test_both_sides_write_different_keys_and_one_common_key():
-    assert demo.news("a").keys() & demo.news("c").keys() == {"greeting"}
-    assert [*demo.news("a")][-1] == "greeting", "a node that has it has all of them"
-    assert len(demo.inventory(7)) == 7
+    assert demo.split_entries("a").keys() & demo.split_entries("c").keys() == {"greeting"}
+    assert [*demo.split_entries("a")][-1] == "greeting", "a node that has it has all of them"
+    assert len(demo.sample_entries(7)) == 7
 
 
 def test_durations_have_a_useful_precision():
     times = [0.0, 3.4, 9.96, 27, 999.4, 999.6, 1064]
     expected = ["0.0 ms", "3.4 ms", "10 ms", "27 ms", "999 ms", "1.00 s", "1.06 s"]
-    assert [*map(demo.spell, times)] == expected
+    assert [*map(demo.format_ms, times)] == expected
 
 
 def test_nodes_have_a_private_directory_also_where_paths_are_long(tmp_path, monkeypatch):

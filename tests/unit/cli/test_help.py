@@ -10,7 +10,7 @@ from support.examples import DOCS, examples, examples_of
 
 from scuttled.cli.cli import COMMANDS, cli
 from scuttled.cli.commands import help
-from scuttled.cli.commands.help import COLUMNS, README, text, topics
+from scuttled.cli.commands.help import COLUMNS, README, render_page, topics
 from scuttled.errors import StorageError
 
 
@@ -18,7 +18,7 @@ def test_every_page_is_a_topic_and_links_are_shown_as_commands():
     known = topics()
     assert known.keys() == {README, *(page.stem for page in DOCS.glob("*.md"))}
     for page in known.values():
-        shown = text(page, known)
+        shown = render_page(page, known)
         assert re.match(r"# \w", shown)
         assert not re.search(r"\]\((scuttled/docs/|docs/|\./)?[\w-]+\.md(?<!CHANGELOG\.md)", shown)
         assert known.keys() >= set(re.findall(r"\(scuttled help ([\w-]+)\)", shown))
@@ -27,7 +27,7 @@ def test_every_page_is_a_topic_and_links_are_shown_as_commands():
 def test_links_to_other_places_are_kept():
     kept = "[a](https://example.org/page.md) ![b](page.md) [c](CHANGELOG.md)"
     page = f"# A page\n{kept}\n\n[the\npage](docs/page.md#words), [d](#words)"
-    assert text(page, ["page"]) == f"# A page\n{kept}\n\nthe page (scuttled help page), d\n"
+    assert render_page(page, ["page"]) == f"# A page\n{kept}\n\nthe page (scuttled help page), d\n"
 
 
 def test_a_page_that_cannot_be_read_is_named(tmp_path, monkeypatch):
@@ -68,13 +68,13 @@ state  meaning
 
 
 def test_prose_and_tables_fit_a_terminal_and_examples_are_kept():
-    assert text(PAGE, []) == SHOWN
+    assert render_page(PAGE, []) == SHOWN
 
 
 def test_prose_and_tables_of_all_pages_fit_a_terminal():
     known = topics()
     for name, page in known.items():
-        shown = re.sub(r"(?ms)^```.*?^```$|^    .*?$", "", text(page, known))
+        shown = re.sub(r"(?ms)^```.*?^```$|^    .*?$", "", render_page(page, known))
         for line in shown.splitlines():
             assert len(line) <= COLUMNS, (name, line)
 
