@@ -47,13 +47,13 @@ EQUAL = {
     # Only thresholds and margins.
     (
         "cli/commands/join.py",
-        'how: dict[str, Any] = {"wait_s": wait_s + 5, "wait_ms": round(wait_s * 1000)}',
-        'how: dict[str, Any] = {"wait_s": wait_s + 6, "wait_ms": round(wait_s * 1000)}',
+        'timeouts: dict[str, Any] = {"wait_s": wait_s + 5, "wait_ms": round(wait_s * 1000)}',
+        'timeouts: dict[str, Any] = {"wait_s": wait_s + 6, "wait_ms": round(wait_s * 1000)}',
     ),
     (
         "cli/commands/set.py",
-        "room = max((output.width() or 80) - output.span(front) - len(back), 20)",
-        "room = max((output.width() or 80) - output.span(front) - len(back), 21)",
+        "width = max((output.width() or 80) - output.span(prefix) - len(suffix), 20)",
+        "width = max((output.width() or 80) - output.span(prefix) - len(suffix), 21)",
     ),
     (
         "cli/commands/status.py",

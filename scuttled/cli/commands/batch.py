@@ -1,7 +1,7 @@
 """`scuttled batch`: many commands in one process, over one connection.
 
     set svc/web '10.0.0.1:80'      # quotes, backslashes and comments are those of sh
-    ["set", "note", "two\\nlines"]  a list in JSON, for programs: its texts are the words
+    ["set", "note", "two\\nlines"]  a JSON array of the words, for programs
 
 Nothing is expanded: `$HOME`, `*`, `;` and `|` are plain text.
 """
@@ -41,17 +41,17 @@ class CommandLine(NamedTuple):
 def read_lines(file: BinaryIO, name: str) -> Iterator[CommandLine]:
     """Yield each line as soon as it is complete. Lines that are too long are not kept in memory."""
     number = 1
-    rest: bytes | None = b""  # the line so far; None once it is too long
+    pending: bytes | None = b""  # the line so far; None once it is too long
     while piece := read_piece(file, name, _PIECE_BYTES):
-        for is_next, part in enumerate(piece.split(b"\n")):
-            if is_next:
-                yield CommandLine(number, rest)
+        for index, part in enumerate(piece.split(b"\n")):
+            if index > 0:  # a newline precedes this part
+                yield CommandLine(number, pending)
                 number += 1
-                rest = b""
-            if rest is not None:
-                rest = rest + part if len(rest) + len(part) <= LINE_BYTES_MAX else None
-    if rest != b"":
-        yield CommandLine(number, rest)
+                pending = b""
+            if pending is not None:
+                pending = pending + part if len(pending) + len(part) <= LINE_BYTES_MAX else None
+    if pending != b"":
+        yield CommandLine(number, pending)
 
 
 def words_of(line: CommandLine) -> list[str]:
@@ -66,8 +66,8 @@ def words_of(line: CommandLine) -> list[str]:
         raise DataError("invalid NUL byte (is this UTF-16?); expected UTF-8")
     text = os.fsdecode(line.text.removeprefix(_BOM) if line.number == 1 else line.text)
     if text.lstrip().startswith("["):
-        found = parse_json(text)
-        words = found[0] if found else None
+        parsed = parse_json(text)
+        words = parsed[0] if parsed else None
         if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
             example = 'an array of strings, such as ["get", "k"]'
             raise UsageError(f"invalid JSON line (expected {example})")
@@ -76,8 +76,8 @@ def words_of(line: CommandLine) -> list[str]:
     else:
         words, last, unclosed = split(text, comments=True)
         if unclosed:
-            what = "trailing backslash" if unclosed == "\\" else f"unclosed {unclosed[0]}"
-            raise UsageError(f"{what} (each command is one line)")
+            problem = "trailing backslash" if unclosed == "\\" else f"unclosed {unclosed[0]}"
+            raise UsageError(f"{problem} (each command is one line)")
         words += [] if last is None else [last]
     return words[1:] if words[:1] == ["scuttled"] else words
 
@@ -85,8 +85,8 @@ def words_of(line: CommandLine) -> list[str]:
 # --- the command ---
 
 
-class _TakenStdin(io.TextIOBase):
-    """Standard input for commands in a batch. Reading it is an error, since it has the lines."""
+class _ReservedStdin(io.TextIOBase):
+    """Standard input of the commands in a batch. They may not read it, since the batch does."""
 
     @property
     def buffer(self) -> BinaryIO:
@@ -119,68 +119,65 @@ def batch(
         printf '%s\n' '["set", "k", "a\nb"]' 'get k' | scuttled -m notes batch -j
     """
     as_json = settings.json
-    worst = 0
-    kept: dict[str, Client] = {}
+    highest_code = 0
+    connections: dict[str, Client] = {}
     stdin = sys.stdin
     with open_to_read("-") as file:
-        sys.stdin = _TakenStdin()
+        sys.stdin = _ReservedStdin()
         if sys.__stdin__ is not None and sys.__stdin__.isatty():
             settings.say("scuttled: enter one command per line, and Ctrl-D to finish")
         try:
             for line in read_lines(file, "-"):
-                code = _answer(line, settings.of_line(kept), as_json=as_json)
-                worst = max(worst, code)
+                code = _run_line(line, settings.of_line(connections), as_json=as_json)
+                highest_code = max(highest_code, code)
                 if code and stop:
                     message = f"stopped at line {line.number}, which exited with {code}"
                     settings.say(f"scuttled: {message}")
                     break
         finally:
             sys.stdin = stdin
-            for client in kept.values():
+            for client in connections.values():
                 client.close()
-    raise Exit(worst)
+    raise Exit(highest_code)
 
 
-def _answer(line: CommandLine, settings: Settings, *, as_json: bool) -> int:
+def _run_line(line: CommandLine, settings: Settings, *, as_json: bool) -> int:
     """Run a line, write its answer, and return its exit code. Errors are reported, not raised."""
     words: list[str] = []
     code = 0
     error: ScuttledError | None = None
-    written = io.BytesIO()
+    captured = io.BytesIO()
     try:
         words = words_of(line)
         if not words:
             return 0
-        stdout = io.TextIOWrapper(written, "utf-8", "surrogateescape") if as_json else sys.stdout
+        stdout = io.TextIOWrapper(captured, "utf-8", "surrogateescape") if as_json else sys.stdout
         with redirect_stdout(stdout):
             try:
                 settings.words = words
-                usual = run_usual_form(words, settings)
-                code = invoke(cli, words, settings) if usual is None else usual
+                fast_code = run_usual_form(words, settings)  # None if the line needs click
+                code = invoke(cli, words, settings) if fast_code is None else fast_code
             finally:
                 output.flush()
     except output.AnswerLost as lost:
         raise output.AnswerLost(f"line {line.number}: {lost.message}") from None
-    except ScuttledError as found:
-        error = found
-        code = found.code
+    except ScuttledError as raised:
+        error = raised
+        code = raised.code
+
     if as_json:
-        output.emit({"line": line.number, "exit": code, **_said(written.getvalue(), error)})
+        # `output` lists the objects that were written. Anything else, such as help, becomes text.
+        written = captured.getvalue()
+        parsed = [parse_json(row) for row in written.splitlines()]
+        objects = [row[0] for row in parsed if row and isinstance(row[0], dict)]
+        answer: dict[str, Any] = {"line": line.number, "exit": code, "output": objects}
+        if len(objects) < len(parsed):
+            answer |= {"output": [], **value_fields("text", written)}
+        if error is not None:
+            answer["error"] = error.fields
+        output.emit(answer)
     elif error is not None:
-        placed = ScuttledError(f"line {line.number}: {error.message}", code=code, hint=error.hint)
-        settings.report(placed)
+        numbered = ScuttledError(f"line {line.number}: {error.message}", code=code, hint=error.hint)
+        settings.report(numbered)
     output.flush()
     return code
-
-
-def _said(written: bytes, error: ScuttledError | None) -> dict[str, Any]:
-    """Return the fields `output` and `error` of a line's JSON object.
-
-    `output` lists the objects that were written. Anything else, such as help, is added as a value.
-    """
-    found = [parse_json(row) for row in written.splitlines()]
-    rows = [row[0] for row in found if row and isinstance(row[0], dict)]
-    fields = {"output": rows}
-    if len(rows) < len(found):
-        fields = {"output": [], **value_fields("text", written)}
-    return fields if error is None else {**fields, "error": error.fields}

@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 CA = "ca"
 
 
-def pair_of(directory: str, name: str) -> tuple[str, str]:
+def pair_paths(directory: str, name: str) -> tuple[str, str]:
     """Return the paths of the certificate and the key called `name`."""
     return str(Path(directory, f"{name}.crt")), str(Path(directory, f"{name}.key"))
 
 
-def dir_words(directory: str) -> str:
+def format_dir_option(directory: str) -> str:
     """Return the option `--dir` for a hint, or "" for the current directory."""
     return "" if directory == "." else f" --dir {quote(directory)}"
 
@@ -53,7 +53,7 @@ def read_issued(directory: str, name: str, *, hint: str) -> "Issued":
     """
     from scuttled.transport.certificates import FILE_BYTES_MAX, Issued, is_key_of, parse_key
 
-    crt, key = pair_of(directory, name)
+    crt, key = pair_paths(directory, name)
     for path in (crt, key):
         if not os.path.exists(path):
             raise NoInput(f"{path} does not exist", hint=hint)
@@ -64,7 +64,7 @@ def read_issued(directory: str, name: str, *, hint: str) -> "Issued":
     return Issued(certificate, key_pem)
 
 
-def check_new(*paths: str, hint: str = "") -> None:
+def check_absent(*paths: str, hint: str = "") -> None:
     """Raise CantCreate if one of `paths` exists, so that nothing is overwritten."""
     for path in paths:
         if os.path.lexists(path):
@@ -84,27 +84,28 @@ def write_pair(
         if not is_renewed:  # a key is never overwritten, and only its owner may read it
             key_file = stack.enter_context(replacing(key, mode=0o600))
             key_file.write(issued.key_pem)
-            key_file.flush()  # if the disk is full, that is noticed before the other file is there
+            key_file.flush()  # a full disk must fail here, before the certificate is in place
         file = stack.enter_context(replacing(crt, mode=0o644))
         os.fchmod(file.fileno(), 0o644)  # the umask may have removed bits
         file.write(certificate.pem)
     message = f"{crt}  {certificate.key}, valid until {certificate.ends:%Y-%m-%d}"
-    settings.show_one(message, [crt, key], {"cert": crt, "key_file": key, **_facts(certificate)})
+    fields = {"cert": crt, "key_file": key, **_certificate_fields(certificate)}
+    settings.show_one(message, [crt, key], fields)
     if settings.form == "table":
         output.line(f"{key}  readable only by its owner")
 
 
-# --- checks: whether certificates are good, for how long, and of which CA ---
+# --- what `cert check` checks ---
 
 Chain = tuple["Certificate", ...]
 
 
-def chains_of(
+def chains_to_check(
     files: Iterable[str], ca: str | None, settings: Settings
 ) -> Iterator[tuple[str, Chain, Chain]]:
     """Yield each file with its certificates, and those of the CA to check them against.
 
-    That is the file `ca`, else the configured CA, else a ca.crt in the folder of the file. Without
+    The CA is the file `ca`, else the configured CA, else a ca.crt next to the file. Without
     files, yields the certificates of the configuration. Raises UsageError if it names none.
     """
     from scuttled.config.config import load
@@ -128,11 +129,11 @@ def chains_of(
             ca = configured if os.path.isfile(configured) else None
     for path in files:
         chain = read_certificates(path)
-        beside = str(Path(path).with_name(f"{CA}.crt"))
-        found = ca or (beside if path != "-" and os.path.isfile(beside) else None)
-        if not found and not chain[0].is_root:
+        sibling_ca = str(Path(path).with_name(f"{CA}.crt"))
+        ca_path = ca or (sibling_ca if path != "-" and os.path.isfile(sibling_ca) else None)
+        if not ca_path and not chain[0].is_root:
             settings.say(f"{path}: not checked against its CA (name its file with --ca)")
-        yield path, chain, read_certificates(found) if found else ()
+        yield path, chain, read_certificates(ca_path) if ca_path else ()
 
 
 # --- commands ---
@@ -156,7 +157,7 @@ def cert() -> None:
 
 
 @command("cert ca")
-def make(
+def create_ca(
     settings: Settings,
     name: str = option("--name NAME", "Name of the CA [scuttled CA].", default="scuttled CA"),
     days: int = option("--days N", "Days until it expires [3650].", range(1, 36_501), default=3650),
@@ -173,13 +174,13 @@ def make(
     """
     from scuttled.transport.certificates import make_ca
 
-    crt, key = pair_of(directory, CA)
-    check_new(crt, key)
-    made = make_ca(name, days, datetime.now(UTC))
+    crt, key = pair_paths(directory, CA)
+    check_absent(crt, key)
+    issued = make_ca(name, days, datetime.now(UTC))
     with writing(directory):
         os.makedirs(directory, mode=0o700, exist_ok=True)
-    write_pair(settings, crt, key, made)
-    settings.say(f"hint: scuttled cert issue NAME{dir_words(directory)}, for each machine")
+    write_pair(settings, crt, key, issued)
+    settings.say(f"hint: scuttled cert issue NAME{format_dir_option(directory)}, for each machine")
 
 
 @command("cert issue")
@@ -205,17 +206,17 @@ def issue(
     from scuttled.transport.certificates import general_name
     from scuttled.transport.certificates import issue as sign
 
-    for each in (name, *sans):
-        general_name(each)  # raises UsageError before anything is read
+    for san in (name, *sans):
+        general_name(san)  # raises UsageError before anything is read
     if name == CA:
         raise UsageError(f"invalid name {name!r}: {name}.crt is the certificate of the CA")
-    where = dir_words(directory)
-    ca = read_issued(directory, CA, hint=f"scuttled cert ca{where}")
+    dir_option = format_dir_option(directory)
+    ca = read_issued(directory, CA, hint=f"scuttled cert ca{dir_option}")
     if not ca.certificate.is_ca:
         raise DataError(
-            f"{pair_of(directory, CA)[0]} is not a CA certificate: {ca.certificate.description}"
+            f"{pair_paths(directory, CA)[0]} is not a CA certificate: {ca.certificate.description}"
         )
-    crt, key = pair_of(directory, name)
+    crt, key = pair_paths(directory, name)
     now = datetime.now(UTC)
     if now > ca.certificate.ends:
         raise Refused(
@@ -224,13 +225,14 @@ def issue(
             hint="scuttled cert ca --dir DIR",
         )
     if renew:
-        before = read_issued(directory, name, hint=f"scuttled cert issue {quote(name)}{where}")
-        others = sans or [each for each in before.certificate.names if each != name]
-        issued = sign(ca, name, others, days, now, key_pem=before.key_pem)
+        hint = f"scuttled cert issue {quote(name)}{dir_option}"
+        previous = read_issued(directory, name, hint=hint)
+        alt_names = sans or [san for san in previous.certificate.names if san != name]
+        issued = sign(ca, name, alt_names, days, now, key_pem=previous.key_pem)
     else:
         can_renew = os.path.exists(crt) and os.path.exists(key)
-        hint = f"scuttled cert issue {quote(name)} --renew{where}" if can_renew else ""
-        check_new(crt, key, hint=hint)
+        hint = f"scuttled cert issue {quote(name)} --renew{dir_option}" if can_renew else ""
+        check_absent(crt, key, hint=hint)
         issued = sign(ca, name, sans, days, now)
     write_pair(settings, crt, key, issued, is_renewed=renew)
     if issued.certificate.ends == ca.certificate.ends:
@@ -248,13 +250,18 @@ def show(settings: Settings, files: tuple[str, ...] = argument("FILE...")) -> No
         scuttled cert show - < web1.crt
     """
     settings.show(
-        [{"file": path, **_facts(found)} for path in files for found in read_certificates(path)],
+        [
+            {"file": path, **_certificate_fields(cert)}
+            for path in files
+            for cert in read_certificates(path)
+        ],
         {
             "SUBJECT": "subject",
-            "NAMES": lambda found: "CA" if found["ca"] else found["names"],
-            **{"ISSUER": "issuer", "KEY": "key"},
-            "FROM": lambda found: found["from"][:10],
-            "UNTIL": lambda found: found["until"][:10],
+            "NAMES": lambda row: "CA" if row["ca"] else row["names"],
+            "ISSUER": "issuer",
+            "KEY": "key",
+            "FROM": lambda row: row["from"][:10],
+            "UNTIL": lambda row: row["until"][:10],
             "FINGERPRINT": "fingerprint",
         },
         "subject names issuer key from until fingerprint file",
@@ -283,44 +290,50 @@ def check(
     from scuttled.transport.certificates import path_to_ca, time_fault
 
     now = datetime.now(UTC)
-    found = []
-    for path, chain, roots in chains_of(files, ca, settings):
-        for at, each in enumerate(chain):
-            what = time_fault(each, now, days)
-            state = "soon" if what else "good"
-            if now > each.ends:
+    rows = []
+    for path, chain, roots in chains_to_check(files, ca, settings):
+        for index, certificate in enumerate(chain):
+            problem = time_fault(certificate, now, days)
+            state = "soon" if problem else "good"
+            if now > certificate.ends:
                 state = "expired"
-            elif now < each.begins:
+            elif now < certificate.begins:
                 state = "early"
-            elif roots and not each.is_root and not path_to_ca(chain[at:], roots):
+            elif roots and not certificate.is_root and not path_to_ca(chain[index:], roots):
                 state = "foreign"
                 names = ", ".join(f"'{root.subject}'" for root in roots)
-                what = f"issued by '{each.issuer}', not by {names}"
-            facts = {"state": state, "what": what, "days_left": (each.ends - now).days}
-            found.append({"file": path, **_facts(each), **facts})
+                problem = f"issued by '{certificate.issuer}', not by {names}"
+            verdict = {"state": state, "what": problem, "days_left": (certificate.ends - now).days}
+            rows.append({"file": path, **_certificate_fields(certificate), **verdict})
     settings.show(
-        found,
+        rows,
         {
-            **{"FILE": "file", "SUBJECT": "subject", "STATE": "state"},
+            "FILE": "file",
+            "SUBJECT": "subject",
+            "STATE": "state",
             "UNTIL": lambda row: row["until"][:10],
             "WHAT": "what",
         },
         "file subject state until what",
         styles=_STYLES,
     )
-    bad = [row for row in found if row["state"] != "good"]
+    bad = [row for row in rows if row["state"] != "good"]
     if bad:
-        raise Refused(f"{len(bad)} of {len(found)} certificates have problems")
+        raise Refused(f"{len(bad)} of {len(rows)} certificates have problems")
 
 
-def _facts(certificate: "Certificate") -> dict[str, Any]:
-    from_ms, until_ms = (
-        int(at.timestamp() * 1000) for at in (certificate.begins, certificate.ends)
-    )
-    names = ("subject", "issuer", "key", "fingerprint")
+def _certificate_fields(certificate: "Certificate") -> dict[str, Any]:
+    from_ms = int(certificate.begins.timestamp() * 1000)
+    until_ms = int(certificate.ends.timestamp() * 1000)
     return {
-        **{name: getattr(certificate, name) for name in names},
-        **{"names": [*certificate.names], "ca": certificate.is_ca},
-        **{"from": rfc3339(from_ms), "from_ms": from_ms},
-        **{"until": rfc3339(until_ms), "until_ms": until_ms},
+        "subject": certificate.subject,
+        "issuer": certificate.issuer,
+        "key": certificate.key,
+        "fingerprint": certificate.fingerprint,
+        "names": [*certificate.names],
+        "ca": certificate.is_ca,
+        "from": rfc3339(from_ms),
+        "from_ms": from_ms,
+        "until": rfc3339(until_ms),
+        "until_ms": until_ms,
     }

@@ -136,25 +136,26 @@ _PART = re.compile(
 def split(line: str, *, comments: bool = False) -> tuple[list[str], str | None, str]:
     """Split a line as sh does, without expanding anything.
 
-    Returns the complete words, the word at the end, and what is still open there. The word at the
-    end is None after a blank. What is open is a quote with all that follows it, a backslash, or "".
-    With `comments`, a word that begins with # ends the line.
+    Returns (words, last, unclosed). `words` are the complete words. `last` is the word at the end
+    of the line, or None after a blank. `unclosed` is an open quote with all that follows it, a
+    trailing backslash, or "". With `comments`, a word that begins with # ends the line.
     """
     words: list[str] = []
     word: str | None = None
     unclosed = ""
     for part in _PART.finditer(line):
-        found = part[0]
+        raw = part[0]
         if part["gap"]:
             words += [] if word is None else [word]
             word = None
             continue
-        if comments and word is None and found[0] == "#":
+        if comments and word is None and raw[0] == "#":
             break
         text = part[part.lastgroup or 0]
-        if found == "\\" or (found[0] in "'\"" and len(found) < len(text) + 2):
-            unclosed = found
-        if found[0] == '"':
+        # A closed quote is two characters longer than its text.
+        if raw == "\\" or (raw[0] in "'\"" and len(raw) < len(text) + 2):
+            unclosed = raw
+        if raw[0] == '"':
             text = re.sub(r'\\([$`"\\])', r"\1", text)
         word = (word or "") + text
     return words, word, unclosed
@@ -164,7 +165,7 @@ def split(line: str, *, comments: bool = False) -> tuple[list[str], str | None, 
 
 
 def complete(cli: click.Command, instruction: str, settings: Settings) -> int:
-    """Answer a shell, which has put `instruction` into the environment: `bash_complete`."""
+    """Write the candidates for a shell. `instruction` names the shell, as in `bash_complete`."""
     from click.shell_completion import ShellComplete
 
     shell = instruction.partition("_")[0]
@@ -174,10 +175,10 @@ def complete(cli: click.Command, instruction: str, settings: Settings) -> int:
     quote = ""  # the quote that the last word begins with, if that is still open
     if unclosed[:1] in ("'", '"') and split(line.removesuffix(unclosed))[1] is None:
         quote = unclosed[0]
-    kept = 0  # characters that bash takes for an earlier word, and does not replace
+    start = 0  # bash splits words at : and =, and replaces only what follows
     if shell == "bash" and not quote:
         breaks = os.environ.get("_SCUTTLED_BREAKS", "")
-        kept = max((incomplete.rfind(char) + 1 for char in ":=" if char in breaks), default=0)
+        start = max((incomplete.rfind(char) + 1 for char in ":=" if char in breaks), default=0)
     name, equals, _ = incomplete.partition("=")
     option = name + equals if equals and name.startswith("-") else ""  # click leaves out --name=
     finder = ShellComplete(cli, {"obj": settings}, "scuttled", "_SCUTTLED_COMPLETE")
@@ -185,14 +186,14 @@ def complete(cli: click.Command, instruction: str, settings: Settings) -> int:
         value = item.value if item.type == "file" else option + item.value
         help = " ".join((item.help or "").split())
         if shell == "bash":
-            help = ""  # it has no place for them
+            help = ""  # bash cannot show help texts
             if item.type in ("plain", "fold"):
-                value = _escaped(value[kept:], quote)
+                value = _escape_in_quotes(value[start:], quote)
         output.write("\t".join([item.type, value, help] if help else [item.type, value]) + "\n")
     return 0
 
 
-def _escaped(text: str, quote: str) -> str:
+def _escape_in_quotes(text: str, quote: str) -> str:
     """Return `text` for use inside open quotes, where bash would execute `$(...)`."""
     if quote == "'":
         return text.replace("'", "'\\''")

@@ -51,8 +51,8 @@ def show(
         scuttled config show --origin
     """
     try:
-        found = settings.request("config")["settings"]
-        rows = [(row["key"], str(row["value"]), row["origin"]) for row in found]
+        running = settings.request("config")["settings"]
+        rows = [(row["key"], str(row["value"]), row["origin"]) for row in running]
     except (Unavailable, NotPermitted, TimedOut) as error:
         settings.say(f"scuttled: {error.message}")
         settings.say("scuttled: showing the settings of the file and the environment")
@@ -66,10 +66,10 @@ def show(
         try:
             if saved := read_peers(data):  # which a daemon would also dial
                 rows.append(("cluster.peers saved", toml(saved), f"{data / PEERS} (join --save)"))
-        except StorageError as bad:
-            settings.say(f"scuttled: {bad.message}")
+        except StorageError as storage_error:
+            settings.say(f"scuttled: {storage_error.message}")
     records = [{"key": key, "value": text, "origin": source} for key, text, source in rows]
-    names = ["key", "value", *["origin"] * origin]
+    names = ["key", "value", "origin"] if origin else ["key", "value"]
     settings.show(
         records,
         {name.upper(): name for name in names},
@@ -113,7 +113,7 @@ def paths(settings: Settings) -> None:
     Examples:
         scuttled config paths
     """
-    from scuttled.config.config import paths as find
+    from scuttled.config.config import paths as find_paths
 
-    found = [{"name": name, "path": path} for name, path in find(settings.environ)]
-    settings.show(found, {"NAME": "name", "PATH": "path"}, "name path", wide=True)
+    records = [{"name": name, "path": path} for name, path in find_paths(settings.environ)]
+    settings.show(records, {"NAME": "name", "PATH": "path"}, "name path", wide=True)

@@ -44,8 +44,8 @@ def doctor(
 
     context = machine_checks.CheckContext.of(settings, peer)
     checks = (*machine_checks.CHECKS, *network_checks.CHECKS)
-    found = in_order(symptom for check in checks for symptom in check(context))
-    for symptom in found:
+    symptoms = in_order(symptom for check in checks for symptom in check(context))
+    for symptom in symptoms:
         if settings.json:
             output.emit(symptom._asdict())
         elif settings.form == "plain":
@@ -55,21 +55,21 @@ def doctor(
             output.write(output.hanging(f"{state} ", f"{symptom.check}: {symptom.words}", 5))
             if symptom.hint:
                 output.line(f"     hint: {as_typed(symptom.hint)}")
-    failed = [symptom.check for symptom in found if symptom.state == "fail"]
+    failed = [symptom.check for symptom in symptoms if symptom.state == "fail"]
     if failed:
-        begin = f": begin with {failed[0]}" if len(failed) > 1 else f": {failed[0]}"
-        raise Refused(f"{len(failed)} of {len(found)} checks fail{begin}")
+        advice = f": begin with {failed[0]}" if len(failed) > 1 else f": {failed[0]}"
+        raise Refused(f"{len(failed)} of {len(symptoms)} checks fail{advice}")
 
 
-def in_order(found: "Iterable[Symptom]") -> "list[Symptom]":
+def in_order(symptoms: "Iterable[Symptom]") -> "list[Symptom]":
     """Sort findings: how many machines are up, then by state, and then the likeliest cause.
 
     Failures come last, next to the prompt where the user types.
     """
 
-    def place(symptom: "Symptom") -> tuple[bool, int, int]:
+    def sort_key(symptom: "Symptom") -> tuple[bool, int, int]:
         cause = symptom.check if symptom.check in _CAUSES else _OTHER
         is_headline = symptom.check == "machines"
         return not is_headline, [*_STYLES].index(symptom.state), _CAUSES.index(cause)
 
-    return sorted(found, key=place)
+    return sorted(symptoms, key=sort_key)

@@ -41,12 +41,13 @@ def get(
     model = settings.model
     with settings.connect() as client:
         if key is None:
-            found = client.request("get", model=model)
+            answer = client.request("get", model=model)
         else:
             try:
-                found = client.request("get", model=model, key=key)
+                answer = client.request("get", model=model, key=key)
             except Refused as error:
-                # Scripts often ask for absent keys. Explaining other errors takes 9 ms of imports.
+                # Scripts often ask for absent keys, and the imports below take 9 ms. So fail early
+                # if the key can be neither a pattern nor another Unicode form of an existing key.
                 is_plain = key.isascii() and key[-1:].isalnum() and not {*"*?"} & {*key}
                 if is_plain and default is None:
                     raise
@@ -59,65 +60,65 @@ def get(
                     message = f"get takes a single key, not the pattern {key!r}"
                     raise UsageError(message, hint=f"scuttled ls -l {quote(key)}") from None
                 if default is None:
-                    if other := find_other_form(client, model, key):
+                    if lookalike := find_other_form(client, model, key):
                         message = f"{error.message}, but {LOOKS_THE_SAME}"
-                        raise Refused(message, hint=settings.command_for(key, other)) from None
+                        raise Refused(message, hint=settings.command_for(key, lookalike)) from None
                     raise
-                found = {"value": os.fsencode(default), "default": True}
-    is_document = key is None and found["kind"] == "json"
+                answer = {"value": os.fsencode(default), "default": True}
+    is_document = key is None and answer["kind"] == "json"
     if settings.json:
-        output.emit({"model": model, **_fields(key, found)})
-    elif key is not None and long and "default" not in found:
-        _show_long(settings, key, found)
+        output.emit({"model": model, **_json_fields(key, answer)})
+    elif key is not None and long and "default" not in answer:
+        _show_long(settings, key, answer)
     elif settings.form == "plain":
-        output.write(found["value"] + (b"\n" if is_document else settings.value_end))
+        output.write(answer["value"] + (b"\n" if is_document else settings.value_end))
     else:
         from scuttled.cli.formatting import json_safe, printable
 
-        text = found["value"].decode("utf-8", "surrogateescape")
+        text = answer["value"].decode("utf-8", "surrogateescape")
         output.write(f"{json_safe(text) if is_document else printable(text)}\n")
 
 
-def _fields(key: str | None, found: "dict[str, Any]") -> "dict[str, Any]":
+def _json_fields(key: str | None, answer: "dict[str, Any]") -> "dict[str, Any]":
     """Return what is known of a key, or of a whole model, for JSON."""
     from scuttled.cli.formatting import kind_of
     from scuttled.client.json_form import key_fields, value_fields
     from scuttled.client.rows import KeyRow
 
     if key is None:
-        return value_fields(found["kind"], found["value"])
-    if "default" in found:
-        value = found["value"]
+        return value_fields(answer["kind"], answer["value"])
+    if "default" in answer:
+        value = answer["value"]
         return {"key": key, **value_fields(kind_of(value), value), "default": True}
-    return key_fields(KeyRow(key, *(found[name] for name in KeyRow._fields[1:])))
+    return key_fields(KeyRow(key, *(answer[name] for name in KeyRow._fields[1:])))
 
 
-def _show_long(settings: Settings, key: str, found: "dict[str, Any]") -> None:
+def _show_long(settings: Settings, key: str, answer: "dict[str, Any]") -> None:
     """Show a list of facts; in a pipe the columns of `ls -l`, then kind and expiry."""
     from scuttled.cli.formatting import escape
     from scuttled.client.json_form import revision
 
     if settings.form == "plain":
-        about = (found["kind"], found["expires_ms"] or None)
-        columns = [key, found["value"] or "-", found["rev"], *revision(found["rev"]), *about]
+        extra = (answer["kind"], answer["expires_ms"] or None)
+        columns = [key, answer["value"] or "-", answer["rev"], *revision(answer["rev"]), *extra]
         output.write(output.plain_line(columns))
         return
-    for name, fact in key_facts(key, found).items():
+    for name, fact in key_facts(key, answer).items():
         output.write(f"{name:<8} {escape(fact)}\n")
 
 
-def key_facts(key: str, found: "dict[str, Any]") -> "dict[str, Any]":
+def key_facts(key: str, answer: "dict[str, Any]") -> "dict[str, Any]":
     """Return what people want to know about a key, from the answer to a `get` request."""
     from scuttled.client.json_form import revision, rfc3339
 
-    node, ms = revision(found["rev"])
-    expires_ms = found["expires_ms"]
+    node, ms = revision(answer["rev"])
+    expires_ms = answer["expires_ms"]
     return {
         "key": key,
-        "value": found["value"],
-        "kind": f"{found['kind']}, {len(found['value']):,} bytes",
-        "rev": found["rev"],
-        "node": f"{found['name']} ({node})" if found["name"] else node,
+        "value": answer["value"],
+        "kind": f"{answer['kind']}, {len(answer['value']):,} bytes",
+        "rev": answer["rev"],
+        "node": f"{answer['name']} ({node})" if answer["name"] else node,
         "time": rfc3339(ms),
         "expires": rfc3339(expires_ms) if expires_ms else "never",
     }

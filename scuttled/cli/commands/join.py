@@ -1,4 +1,4 @@
-"""`scuttled invite`, `join` and `part`: how machines come together, and how a peer is removed."""
+"""`scuttled invite`, `join` and `part`: add machines to a cluster, and remove peers."""
 
 import os
 from collections.abc import Iterable
@@ -41,28 +41,33 @@ def join(
         ssh web1 scuttled invite | scuttled join -
     """
     wait_s = settings.wait_s(DEFAULT_WAIT_S, JOIN_MS_MAX)
-    how: dict[str, Any] = {"wait_s": wait_s + 5, "wait_ms": round(wait_s * 1000)}
+    timeouts: dict[str, Any] = {"wait_s": wait_s + 5, "wait_ms": round(wait_s * 1000)}
     if invitation := invitation_of(addresses, path):
-        done = _request(settings, "join", invitation=invitation, merge=merge, **how)
-        words = [*done["added"], *done["known"]]
+        answer = _request(settings, "join", invitation=invitation, merge=merge, **timeouts)
+        targets = [*answer["added"], *answer["known"]]
     else:
-        words = split_addresses(addresses)
-        done = _request(settings, "join", addresses=words, save=save, **how)
-    # A row for each peer. An older daemon reports no peers: then one for each address.
-    states = {a: "added" for a in done["added"]} | {a: "known" for a in done["known"]}
-    names = ("name", "peer", "reason", "hint", "given_up")
-    rows = [
-        {"address": address, "state": states.get(address, "known"), "link": peer.get("state")}
-        | {name: peer.get(name) for name in names}
-        for address in (words if "peers" in done else states)
-        for peer in [p for p in done.get("peers", []) if p["address"] == address] or [{}]
-    ]
+        targets = split_addresses(addresses)
+        answer = _request(settings, "join", addresses=targets, save=save, **timeouts)
+
+    # Show a row for each peer. An address without peers gets one row, as with an older daemon,
+    # which reports none.
+    states = {a: "added" for a in answer["added"]} | {a: "known" for a in answer["known"]}
+    peer_fields = ("name", "peer", "reason", "hint", "given_up")
+    rows = []
+    for address in targets if "peers" in answer else states:
+        peers = [peer for peer in answer.get("peers", []) if peer["address"] == address]
+        for peer in peers or [{}]:
+            state = states.get(address, "known")
+            row = {"address": address, "state": state, "link": peer.get("state")}
+            rows.append(row | {name: peer.get(name) for name in peer_fields})
     columns = ("address", "state", "link", "name", "peer")
     settings.show(
         rows,
         {
             "ADDRESS": lambda row: row["peer"] or row["address"],
-            **{"JOIN": "state", "STATE": "link", "NODE": "name"},
+            "JOIN": "state",
+            "STATE": "link",
+            "NODE": "name",
         },
         lambda row: [*(row[column] or "-" for column in columns), row["reason"]],
         fields=lambda row: {key: row[key] for key in row if row[key] is not None},
@@ -156,22 +161,22 @@ def invite(
         scuttled invite --uses 4 --for 1d
         scuttled invite > line.txt        # then there: scuttled join --file line.txt
     """
-    given = settings.request("invite", uses=uses, for_ms=round(for_s * 1000))
+    answer = settings.request("invite", uses=uses, for_ms=round(for_s * 1000))
     if settings.json:
-        output.emit({**given, "expires": rfc3339(given["expires_ms"])})
+        output.emit({**answer, "expires": rfc3339(answer["expires_ms"])})
         return
-    output.write(f"{given['line']}\n")
+    output.write(f"{answer['line']}\n")
     output.flush()
     machines = "one machine" if uses == 1 else f"{uses} machines"
     settings.say(f"valid for {machines}, for {format_duration(for_s)}")
-    if given["reachable"]:
-        by_ipv6 = all(address.startswith("[") for address in given["addresses"])
-        everywhere = "'[::]'" if by_ipv6 else "0.0.0.0"  # noqa: S104 - for the other machine
+    if answer["reachable"]:
+        by_ipv6 = all(address.startswith("[") for address in answer["addresses"])
+        any_address = "'[::]'" if by_ipv6 else "0.0.0.0"  # noqa: S104 - for the other machine
         settings.say("run this on the new machine (`scuttled join LINE` if its daemon is running):")
-        settings.say(f"    scuttled serve --listen {everywhere} --join {given['line']}")
+        settings.say(f"    scuttled serve --listen {any_address} --join {answer['line']}")
     else:
         settings.say(
-            f"warning: this daemon listens only on {given['addresses'][0]}, which other machines "
+            f"warning: this daemon listens only on {answer['addresses'][0]}, which other machines "
             "cannot reach"
         )
         settings.say("hint: stop it, then run: scuttled serve --listen 0.0.0.0")
@@ -191,9 +196,9 @@ def part(
         scuttled part db1
         scuttled part db1:7960 db2:7960
     """
-    done = _request(settings, "part", addresses=split_addresses(addresses))
-    for address in done["parted"]:
-        configured = address in done["configured"]
+    answer = _request(settings, "part", addresses=split_addresses(addresses))
+    for address in answer["parted"]:
+        configured = address in answer["configured"]
         fields = {"address": address, "state": "parted", "configured": configured}
         settings.show_one(f"parted from {address}", [address, "parted"], fields)
         if configured:

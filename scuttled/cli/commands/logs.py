@@ -50,24 +50,24 @@ def logs(
     """
     if follow and settings.is_in_batch:
         raise UsageError("logs --follow cannot be used in a batch: it runs until it is stopped")
-    shows = follow or number is not None or level is not None
-    from_level = level or LOG_LEVELS[0]
+    shows_lines = follow or number is not None or level is not None
+    min_level = level or LOG_LEVELS[0]
     with settings.connect() as client:
         if set_level is not None:
             change = client.request("log_level", level=set_level)
-            if settings.json and not shows:
+            if settings.json and not shows_lines:
                 output.emit({"setting": "log.level", "old": change["old"], "new": change["new"]})
             elif change["old"] == change["new"]:
                 settings.say(f"scuttled: the log level is already {set_level}")
             else:
                 message = f"log level: {change['old']} -> {change['new']}"
                 settings.say(f"scuttled: {message}, until scuttled reload or a restart")
-            if not shows:
+            if not shows_lines:
                 return
         last = 100 if number is None else number
-        answer = client.request("log_lines", level=from_level, last=last)
+        answer = client.request("log_lines", level=min_level, last=last)
     for row in answer["lines"]:
-        output.write(_line(settings, LogRow.of(row)))
+        output.write(_format_line(settings, LogRow.of(row)))
     output.flush()
     if not answer["lines"] and last and not follow:
         settings.say("nothing was logged" + (f" at level {level} or above" if level else ""))
@@ -81,30 +81,30 @@ def logs(
 
     cursor: str = answer["cursor"]
 
-    def ask(client: Client) -> Stream:
-        return client.stream("log_follow", live=True, level=from_level, after=cursor)
+    def open_stream(client: Client) -> Stream:
+        return client.stream("log_follow", live=True, level=min_level, after=cursor)
 
     signals = DeferredSignals()
     with signals.installed():
-        for part in parts(settings, signals, ask, reconnect=not no_reconnect):
+        for part in parts(settings, signals, open_stream, reconnect=not no_reconnect):
             for row in map(LogRow.of, part.rows if part else ()):
                 if row.missed:
                     missed = counted(row.missed, "line")
                     message = f"missed {missed}, which arrived faster than they were read"
                     settings.say(f"scuttled: {message}")
-                signals.write(_line(settings, row).encode("utf-8", "surrogateescape"))
+                signals.write(_format_line(settings, row).encode("utf-8", "surrogateescape"))
                 cursor = row.cursor
 
 
-def _line(settings: Settings, row: LogRow) -> str:
+def _format_line(settings: Settings, row: LogRow) -> str:
     when = rfc3339(row.time_ms)
     if settings.json:
-        about = {"level": row.level, "logger": row.logger, "message": row.message}
+        fields = {"level": row.level, "logger": row.logger, "message": row.message}
         missed = {"missed": row.missed} if row.missed else {}
-        return output.json_line({"time": when, "time_ms": row.time_ms, **about, **missed})
+        return output.json_line({"time": when, "time_ms": row.time_ms, **fields, **missed})
     if settings.form == "plain":
         return output.plain_line((when, row.level, row.logger, row.message), "-")
     clock = clock_time(row.time_ms, int(time.time() * 1000))
     gap = " " * (_LEVEL_WIDTH - len(row.level) + 1)
-    front = f"{clock} {settings.paint(row.level, _STYLES.get(row.level, ''))}{gap}"
-    return output.hanging(front, row.message, len(clock) + _LEVEL_WIDTH + 2)
+    prefix = f"{clock} {settings.paint(row.level, _STYLES.get(row.level, ''))}{gap}"
+    return output.hanging(prefix, row.message, len(clock) + _LEVEL_WIDTH + 2)

@@ -45,27 +45,27 @@ def ls(
     if depth and (long or deleted):
         raise UsageError("--depth cannot be used with -l or --deleted")
     model = settings.model
-    folds: dict[str, int] = {}
+    group_counts: dict[str, int] = {}
     rows: list[KeyRow] = []
     with settings.connect() as client:
         if depth or count:
-            folds, found = tally(client, model, pattern, depth=depth or 0, deleted=deleted)
+            group_counts, total = tally(client, model, pattern, depth=depth or 0, deleted=deleted)
         else:
             values = long or settings.json
             batches = client.stream(
                 "list", model=model, pattern=pattern, values=values, deleted=deleted
             )
             rows = latest(batches, deleted=deleted)
-            found = len(rows)
-        message, other = ("", "") if found else find_similar(client, model, pattern)
+            total = len(rows)
+        similar, suggestion = ("", "") if total else find_similar(client, model, pattern)
     if count:
-        number = min(len(folds) if depth else found, limit or found)
+        number = min(len(group_counts) if depth else total, limit or total)
         if settings.json:
             output.emit({"model": model, "count": number})
         else:
             output.write(f"{number}\n")
     elif depth:
-        groups = sorted(folds.items())[:limit]
+        groups = sorted(group_counts.items())[:limit]
         records = [{"model": model, "key": name, "keys": keys} for name, keys in groups]
         settings.show(records, {"KEY": "key", "KEYS": "keys"}, "key keys")
     else:
@@ -81,9 +81,9 @@ def ls(
 
         def columns(row: KeyRow) -> list[object]:
             # No column in the middle is empty, since `read` in a shell treats several tabs as one.
-            about = [row.value or "-", row.rev, *revision(row.rev)] if long else []
+            details = [row.value or "-", row.rev, *revision(row.rev)] if long else []
             mark = ["deleted" if row.kind == "deleted" else None] if deleted else []
-            return [row.key, *about, *mark]
+            return [row.key, *details, *mark]
 
         settings.show(
             rows[:limit],
@@ -93,7 +93,7 @@ def ls(
             styles={"(deleted)": "2"} if long else {},
             wide=wide,
         )
-    if message:
+    if similar:
         output.flush()
-        message = f"no key {pattern!r} in model {settings.model}, but {message}"
-        settings.advise(message, settings.command_for(pattern, other))
+        message = f"no key {pattern!r} in model {settings.model}, but {similar}"
+        settings.advise(message, settings.command_for(pattern, suggestion))

@@ -31,7 +31,10 @@ def ls(settings: Settings) -> None:
     settings.show(
         sorted(settings.request("model_list")["models"], key=lambda model: str(model["name"])),
         {
-            **{"NAME": "name", "TYPE": "type", "KEYS": "keys", "TOMBSTONES": "tombstones"},
+            "NAME": "name",
+            "TYPE": "type",
+            "KEYS": "keys",
+            "TOMBSTONES": "tombstones",
             "SIZE": lambda model: format_bytes(model["bytes"]),
         },
         "name type keys tombstones bytes",
@@ -74,25 +77,25 @@ def info(settings: Settings, name: str | None = argument("[NAME]", complete="mod
         scuttled model info
         scuttled model info default -j
     """
-    found = settings.request("model_info", model=name or settings.model)
+    details = settings.request("model_info", model=name or settings.model)
     if settings.json:
-        output.emit(found)
+        output.emit(details)
         return
-    facts = info_facts(found, for_people=settings.form == "table")
-    size = max(len(name) for name, _ in facts)
+    facts = info_facts(details, for_people=settings.form == "table")
+    width = max(len(name) for name, _ in facts)
     for fact in facts:
-        settings.show_one(f"{fact[0]:<{size}}  {fact[1]}", fact, {})
+        settings.show_one(f"{fact[0]:<{width}}  {fact[1]}", fact, {})
 
 
 def info_facts(model: dict[str, Any], *, for_people: bool) -> list[tuple[str, Any]]:
     """Return the answer to `model_info` as a list of names and values."""
-    about = {name: model[name] for name in model if name not in ("operations", "log", "clock")}
+    summary = {name: model[name] for name in model if name not in ("operations", "log", "clock")}
     if for_people:
-        about["bytes"] = format_bytes(about["bytes"])
-        for what in ("ttl", "keep"):
-            time_ms = about.pop(f"{what}_ms")
-            about[what] = format_duration(time_ms / 1000) if time_ms else "none"
-    facts = [*about.items(), *((f"log {key}", value) for key, value in model["log"].items())]
+        summary["bytes"] = format_bytes(summary["bytes"])
+        for option_name in ("ttl", "keep"):
+            time_ms = summary.pop(f"{option_name}_ms")
+            summary[option_name] = format_duration(time_ms / 1000) if time_ms else "none"
+    facts = [*summary.items(), *((f"log {key}", value) for key, value in model["log"].items())]
     facts += [(f"clock {source}", time) for source, time in sorted(model["clock"].items())]
     for operation in model["operations"]:
         args = operation["args"]

@@ -25,7 +25,7 @@ STYLES = {
 
 def address_cell(peer: dict[str, Any]) -> str:
     """Return the address, followed by the configured name if that is different."""
-    # A node that runs and was never dialled has no address for others.
+    # A running node that no peer has ever dialled has no address that is known to work.
     is_unreached = peer.get("reachable") is False and peer["state"] in ("up", "seen")
     address = peer.get("address") or ("- (dials out only)" if is_unreached else "-")
     configured = peer.get("configured")
@@ -87,14 +87,18 @@ def peers(settings: Settings) -> None:
     show_peers(settings, settings.request("peers")["peers"])
 
 
-def show_peers(settings: Settings, found: list[dict[str, Any]]) -> None:
+def show_peers(settings: Settings, rows: list[dict[str, Any]]) -> None:
     """Write peers. A table also has the reasons and hints of those that are not up."""
     settings.show(
-        found,
+        rows,
         {
             "NODE": lambda peer: settings.label(peer.get("name"), peer.get("node")),
-            **{"ADDRESS": address_cell, "STATE": "state", "RTT": rtt_cell, "LAG": lag_cell},
-            **{"SEEN": seen_cell, "VERSION": "version"},
+            "ADDRESS": address_cell,
+            "STATE": "state",
+            "RTT": rtt_cell,
+            "LAG": lag_cell,
+            "SEEN": seen_cell,
+            "VERSION": "version",
         },
         "name node address state rtt_ms lag lag_ms seen_ms version reason hint configured"
         " reachable",
@@ -123,24 +127,24 @@ def ping(
         scuttled ping db7 || echo 'not linked, and why'
         scuttled ping db1:7960 -n 10 -i 200ms || echo 'not linked, and why'
     """
-    took: list[float] = []
+    rtts_ms: list[float] = []
     try:
         with settings.connect() as client:
             for number in range(times):
                 if number:
                     time.sleep(every_s)
-                done = client.request("ping", peer=peer)
-                name, node, rtt_ms = map(done.get, ("name", "node", "rtt_ms"))
-                took.append(done["rtt_ms"])
+                answer = client.request("ping", peer=peer)
+                name, node, rtt_ms = map(answer.get, ("name", "node", "rtt_ms"))
+                rtts_ms.append(answer["rtt_ms"])
                 columns = [name or "-", node or "-", rtt_ms]
-                settings.show_one(f"{name} ({node})  {rtt_ms:.2f} ms", columns, done)
+                settings.show_one(f"{name} ({node})  {rtt_ms:.2f} ms", columns, answer)
                 output.flush()
     finally:
-        if len(took) > 1:
-            mean = sum(took) / len(took)
+        if len(rtts_ms) > 1:
+            mean = sum(rtts_ms) / len(rtts_ms)
             settings.say(
-                f"{len(took)} round trips: min {min(took):.2f}, mean {mean:.2f}, "
-                f"max {max(took):.2f} ms"
+                f"{len(rtts_ms)} round trips: min {min(rtts_ms):.2f}, mean {mean:.2f}, "
+                f"max {max(rtts_ms):.2f} ms"
             )
 
 
@@ -164,8 +168,14 @@ def members(settings: Settings) -> None:
     settings.show(
         settings.request("members")["members"],
         {
-            **{"NAME": "name", "NODE": "node", "STATE": "state", "LAG": lag_cell},
-            **{"SEEN": seen_cell, "LIFE": "life", "ADDRESS": address_cell, "VERSION": "version"},
+            "NAME": "name",
+            "NODE": "node",
+            "STATE": "state",
+            "LAG": lag_cell,
+            "SEEN": seen_cell,
+            "LIFE": "life",
+            "ADDRESS": address_cell,
+            "VERSION": "version",
             "INVITED BY": "invited_by",
         },
         "name node state lag seen_ms life address version key invited_by reachable",
@@ -187,9 +197,9 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
         scuttled members                  # who is silent
         scuttled forget db7 || echo 'no such member, or it is still there'
     """
-    gone = settings.request("forget", node=node)
-    message = f"{gone['name'] or gone['node']} is forgotten"
-    settings.done(message, node=gone["node"], name=gone["name"])
+    member = settings.request("forget", node=node)
+    message = f"{member['name'] or member['node']} is forgotten"
+    settings.done(message, node=member["node"], name=member["name"])
 
 
 @command("expel", dashes=1)
@@ -204,17 +214,17 @@ def expel(settings: Settings, node: str = argument("NODE", complete="members")) 
         scuttled members -j               # the nodes, with their keys
         scuttled expel db7 || echo 'no such node'
     """
-    gone = settings.request("expel", node=node)
-    settings.done(f"{gone['name']} ({gone['node']}) is expelled", **gone)
-    if gone["let_in"]:
-        settings.say(f"nodes that it admitted stay members: {', '.join(gone['let_in'])}")
+    member = settings.request("expel", node=node)
+    settings.done(f"{member['name']} ({member['node']}) is expelled", **member)
+    if member["let_in"]:
+        settings.say(f"nodes that it admitted stay members: {', '.join(member['let_in'])}")
 
 
 # --- comparison of content ---
 
-_TIMEOUT_S = 30.0  # enough for a million keys, and for updates under way to arrive
-_AGAIN_S = 0.2  # pause between two comparisons
-_SHOWN_MAX = 5  # keys shown in a table; -j has all of them
+_VERIFY_TIMEOUT_S = 30.0  # enough for a million keys, and for updates under way to arrive
+_RETRY_S = 0.2  # pause between two comparisons
+_TABLE_KEYS_MAX = 5  # -j shows all keys
 
 
 @command("verify")
@@ -237,62 +247,64 @@ def verify(
         scuttled -m default verify -j
         scuttled verify --repair
     """
-    timeout_s = settings.wait_s(_TIMEOUT_S)
-    until = time.monotonic() + timeout_s
+    timeout_s = settings.wait_s(_VERIFY_TIMEOUT_S)
+    deadline = time.monotonic() + timeout_s
     model = settings.named_model
     with settings.connect() as client:
         if repair:
             wait_ms = int(timeout_s * 1000)
             client.request("verify", wait_s=None, model=model, repair=True, wait_ms=wait_ms)
-        findings = _compare(client, model, until)
+        findings = _compare_until_settled(client, model, deadline)
     if not findings:
         settings.say("no peer is linked: nothing to compare with")
         return
 
-    def keys(found: dict[str, Any]) -> str:
-        more = found["more"] or len(found["keys"]) > _SHOWN_MAX
-        return " ".join([*found["keys"][:_SHOWN_MAX], *["..."] * more]) or "-"
+    def keys_cell(finding: dict[str, Any]) -> str:
+        more = finding["more"] or len(finding["keys"]) > _TABLE_KEYS_MAX
+        return " ".join(finding["keys"][:_TABLE_KEYS_MAX] + (["..."] if more else [])) or "-"
 
-    def named(*states: str) -> str:
+    def describe(*states: str) -> str:
         """Return the models and peers of the findings with one of `states`, as text."""
-        found = {f"{f['model']} with {f['name']}" for f in findings if f["state"] in states}
-        return ", ".join(sorted(found))
+        pairs = {f"{f['model']} with {f['name']}" for f in findings if f["state"] in states}
+        return ", ".join(sorted(pairs))
 
-    findings.sort(key=lambda found: (found["model"], found["name"]))
+    findings.sort(key=lambda finding: (finding["model"], finding["name"]))
     settings.show(
         findings,
-        {"MODEL": "model", "PEER": "name", "STATE": "state", "KEYS": keys},
+        {"MODEL": "model", "PEER": "name", "STATE": "state", "KEYS": keys_cell},
         "model name node state keys",
         styles={**STYLES, "silent": "33", "stopped": "31"},
     )
-    wrong = [
-        f"cannot compare {found['model']} with {found['name']}: {found['why']}"
-        for found in findings
-        if found["state"] == "stopped"
+    problems = [
+        f"cannot compare {finding['model']} with {finding['name']}: {finding['why']}"
+        for finding in findings
+        if finding["state"] == "stopped"
     ]
-    if differ := named("differs"):
-        wrong.append(f"equal clocks but different content: {differ}")
-    if wrong:
+    if differ := describe("differs"):
+        problems.append(f"equal clocks but different content: {differ}")
+    if problems:
         hint = "scuttled verify --repair" if differ else "scuttled model ls"
-        raise Refused("; ".join(wrong), hint=hint)
-    if unsure := named("behind", "silent"):
-        raise TimedOut(f"timed out after {format_duration(timeout_s)}, still comparing {unsure}")
+        raise Refused("; ".join(problems), hint=hint)
+    if undecided := describe("behind", "silent"):
+        raise TimedOut(f"timed out after {format_duration(timeout_s)}, still comparing {undecided}")
 
 
-def _compare(client: Client, model: str, until: float) -> list[dict[str, Any]]:
+def _compare_until_settled(client: Client, model: str, deadline: float) -> list[dict[str, Any]]:
     """Compare with all peers, and return the findings.
 
     Repeats while clocks differ, since updates are under way. A difference in content is confirmed
     by a second comparison: an update may arrive before its clock.
     """
-    doubted = False
+    differed_before = False
     while True:
-        left_s = max(until - time.monotonic(), 0.01)
-        done = client.request("verify", wait_s=left_s + 2, model=model, wait_ms=int(left_s * 1000))
-        findings: list[dict[str, Any]] = done["findings"]
+        left_s = max(deadline - time.monotonic(), 0.01)
+        wait_ms = int(left_s * 1000)
+        answer = client.request("verify", wait_s=left_s + 2, model=model, wait_ms=wait_ms)
+        findings: list[dict[str, Any]] = answer["findings"]
         states = {finding["state"] for finding in findings}
-        moving = states & {"behind", "silent"} or ("differs" in states and not doubted)
-        doubted = "differs" in states
-        if not moving or time.monotonic() + _AGAIN_S >= until:
+        is_unconfirmed = "differs" in states and not differed_before
+        is_unsettled = states & {"behind", "silent"} or is_unconfirmed
+        differed_before = "differs" in states
+        if not is_unsettled or time.monotonic() + _RETRY_S >= deadline:
             return findings
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_S)

@@ -1,10 +1,10 @@
 """`scuttled render`: keeps a file up to date with the state, from a template.
 
-What a template reads is known only after it was rendered, so the watch of these keys begins then,
-and again when it reads others. After that the template is rendered once more, to include changes
-from the time between.
+Which keys a template reads is known only after it was rendered. So the watch of these keys starts
+then, and restarts whenever the template reads new ones. After each start the template is rendered
+once more, to include the changes that the watch has missed.
 
-A burst of changes causes one run, once no change has come for a moment. The delay is limited.
+Changes are debounced: a burst of them causes one run, after a limited delay.
 
 A daemon that has just started may have no data yet, or outdated data. A file made from that could
 leave a service without any servers. So after each connection the daemon has some time to sync with
@@ -43,14 +43,14 @@ from scuttled.errors import (
 if TYPE_CHECKING:
     from scuttled.cli.state_template import Reads, StateTemplate
 
-OTHERS_S = 10.0  # time for a daemon to sync with its peers before a file is made from its data
+SYNC_WAIT_S = 10.0  # time for a daemon to sync with its peers before a file is made from its data
 POLL_S = 1.0  # interval of checks whether the template's files have changed
 _ID_MAX = 2**32 - 2  # of users and groups; to chown(2), the next number is -1
 PATTERNS_MAX = 100  # limit of one watch (docs/control.md); with more, the whole model is watched
 
 
 def parse_owner(text: str) -> tuple[int, int]:
-    """Return the ids of USER, USER:GROUP or :GROUP, given as names or numbers; -1 is not given."""
+    """Return the ids of USER, USER:GROUP or :GROUP, given as names or numbers; -1 if omitted."""
     import grp
     import pwd
 
@@ -121,18 +121,19 @@ def render(
         scuttled render web.j2 web.conf --once --check 'test -s {}' -- cat web.conf
         scuttled help render
     """
-    source = _template(settings, template)
+    source = _load_template(settings, template)
     if dest == "-":
-        _show(settings, source, dest)  # also where the owner does not exist
+        _preview(settings, source, dest)  # works even if the user of --owner does not exist
         return
-    signals, ids = DeferredSignals(), parse_owner(owner)
+    signals = DeferredSignals()
+    uid, gid = parse_owner(owner)
     file = RenderedFile(
-        *(dest, settings, signals, mode, *ids, check, settings.argv, backup, command_s)
+        dest, settings, signals, mode, uid, gid, check, settings.argv, backup, command_s
     )
     if os.path.realpath(file.path) == os.path.realpath(source.path):
         raise UsageError(f"{dest} is the template itself")
     if dry_run:
-        _show(settings, source, file.path, file.read())
+        _preview(settings, source, file.path, file.read())
         return
     if once:
         with signals.installed(), settings.connect() as client:
@@ -143,7 +144,7 @@ def render(
     RenderLoop(source, file, Debounce(*settle, splay_s)).run()
 
 
-def _template(settings: Settings, path: str) -> "StateTemplate":
+def _load_template(settings: Settings, path: str) -> "StateTemplate":
     """Load a template; "-" is standard input. Raises Unavailable if the extra is missing."""
     try:
         from scuttled.cli.state_template import StateTemplate
@@ -159,74 +160,76 @@ def _template(settings: Settings, path: str) -> "StateTemplate":
     return StateTemplate(path, model=settings.model, environ=settings.environ, source=source)
 
 
-# --- output that changes nothing ---
+# --- previews: a DEST of -, and --dry-run ---
 
 
-def _show(
-    settings: Settings, template: "StateTemplate", path: str, there: bytes | None = None
+def _preview(
+    settings: Settings, template: "StateTemplate", path: str, current: bytes | None = None
 ) -> None:
-    """Write the rendered text if `path` is "-", else how it differs from the file with `there`."""
+    """Write the rendered text if `path` is "-", else its diff against the `current` content."""
     with settings.connect() as client:
-        data = template.render(client)
+        rendered = template.render(client)
     if path == "-":
-        shown = data
-        fields = {"text": shown.decode("utf-8", "replace")}
+        content = rendered
+        fields = {"text": content.decode("utf-8", "replace")}
     else:
-        shown = _difference(path, there, data)
-        result = "unchanged" if data == there else "would be written"
-        fields = {"result": result, "diff": shown.decode("utf-8", "replace")}
+        content = _unified_diff(path, current, rendered)
+        result = "unchanged" if rendered == current else "would be written"
+        fields = {"result": result, "diff": content.decode("utf-8", "replace")}
     if settings.json:
         output.emit({"path": path, **fields})
     else:
-        output.write(printable(shown) if settings.form == "table" else shown)
+        output.write(printable(content) if settings.form == "table" else content)
     output.flush()
-    if data == there:
+    if rendered == current:
         settings.say(f"{path} would not change")
 
 
-def _difference(path: str, there: bytes | None, data: bytes) -> bytes:
+def _unified_diff(path: str, current: bytes | None, rendered: bytes) -> bytes:
     """Return what would change in the file, as `diff -u` does. `patch` can apply it."""
     from difflib import diff_bytes, unified_diff
 
-    after = path.encode("utf-8", "surrogateescape")
-    before = after if there is not None else b"/dev/null"
-    old, new = ((text or b"").splitlines(keepends=True) for text in (there, data))
+    new_name = path.encode("utf-8", "surrogateescape")
+    old_name = new_name if current is not None else b"/dev/null"
+    old, new = ((text or b"").splitlines(keepends=True) for text in (current, rendered))
     return b"".join(
         line if line.endswith(b"\n") else line + b"\n\\ No newline at end of file\n"
-        for line in diff_bytes(unified_diff, old, new, before, after)
+        for line in diff_bytes(unified_diff, old, new, old_name, new_name)
     )
 
 
-# --- output that follows the state ---
+# --- keeping the file up to date ---
 
 
 class Debounce:
-    """Decides when to render: after `quiet_s` without a change, at most `most_s` after the first.
+    """Decides when to render a burst of changes.
+
+    That is after `quiet_s` without a change, but at most `max_delay_s` after the first change.
 
     With `splay_s`, a burst is first delayed by a random time of up to `splay_s`. All machines
     receive a change at once, and should not all reload at once.
     """
 
-    def __init__(self, quiet_s: float, most_s: float, splay_s: float = 0.0) -> None:
+    def __init__(self, quiet_s: float, max_delay_s: float, splay_s: float = 0.0) -> None:
         self._quiet_s = quiet_s
-        self._most_s = most_s
+        self._max_delay_s = max_delay_s
         self._splay_s = splay_s
-        self._earliest = 0.0
-        self._latest = math.inf
+        self._earliest = 0.0  # start of the current burst, plus its random delay
+        self._latest = math.inf  # deadline of the current burst; infinite between bursts
         self.due = 0.0  # when to render, in seconds of the monotonic clock; 0 is at once
 
     def changed(self, now: float) -> None:
         """Record a change at the time `now`."""
         if self._latest == math.inf:
             self._earliest = now + random.uniform(0, self._splay_s)  # noqa: S311
-            self._latest = self._earliest + self._most_s
+            self._latest = self._earliest + self._max_delay_s
         self.due = min(max(now, self._earliest) + self._quiet_s, self._latest)
 
     def rendered(self) -> None:
         """Record that the file was rendered: nothing is due until the next change."""
         self._latest = self.due = math.inf
 
-    def again(self, when: float) -> None:
+    def schedule(self, when: float) -> None:
         """Render at `when`, even without a change."""
         self.due = min(self.due, when)
 
@@ -242,13 +245,13 @@ class RenderLoop:
         self._settings = file.settings
         self._reads: Reads = {}  # all that the template has read so far
         self._watched: tuple[str, list[str]] | None = None  # the model and patterns of `_watch`
-        self._watch = KeyWatch([], "", False, "")  # of all that was read, over restarts
-        self._news: Stream | None = None  # its changes, from the present daemon
+        self._watch = KeyWatch([], "", False, "")  # keeps its position when the daemon restarts
+        self._stream: Stream | None = None  # of `_watch`, on the current connection
         # The text that was rejected last. It is not tried again before `_retry_at` (monotonic s).
-        self._failed: bytes | None = None
+        self._rejected: bytes | None = None
         self._retry_at = 0.0
         self._backoff = Backoff(10.0, 600.0)
-        self._mistake = ""  # the last error of the template, which is reported only once
+        self._last_error = ""  # the last error of the template, which is reported only once
 
     def run(self) -> None:
         """Follow the state. Waits for a daemon that is gone."""
@@ -268,26 +271,26 @@ class RenderLoop:
             absence.end()
             # Wait until this node is in sync with a peer, if it has any.
             peers = 1 if client.request("status")["members"] > 1 else 0
-            fields = {"peers": peers, "synced": True, "wait_ms": int(OTHERS_S * 1000)}
+            fields = {"peers": peers, "synced": True, "wait_ms": int(SYNC_WAIT_S * 1000)}
             try:
-                client.request("wait", wait_s=2 * OTHERS_S, **fields)
+                client.request("wait", wait_s=2 * SYNC_WAIT_S, **fields)
             except TimedOut as error:
                 message = f"continuing with the state of this node: {error.message}"
                 self._settings.say(f"scuttled: {message}")
         if self._watched:
             self._begin_watch(client)
         while True:
-            part = self._news.part(waits=False) if self._news else None
+            part = self._stream.part(waits=False) if self._stream else None
             if part is not None and self._watch.take(part):
                 self._debounce.changed(time.monotonic())
             if self._template.has_news():
-                self._failed = None  # the template may be correct now
+                self._rejected = None  # the template may be correct now
                 self._debounce.changed(time.monotonic())
             if time.monotonic() >= self._debounce.due:
                 self._render(client)
-            if not (self._news and self._news.buffered()):
-                look_at = time.monotonic() + POLL_S
-                self._signals.wait_for(client.fileno(), min(self._debounce.due, look_at))
+            if not (self._stream and self._stream.buffered()):
+                poll_at = time.monotonic() + POLL_S
+                self._signals.wait_for(client.fileno(), min(self._debounce.due, poll_at))
 
     def _render(self, client: Client) -> None:
         """Render the template once, and report errors in it and in the new file.
@@ -295,41 +298,41 @@ class RenderLoop:
         Raises Unavailable and TimedOut. Rendering is then still due.
         """
         data = b""
-        mistake: ScuttledError | None = None
+        template_error: ScuttledError | None = None
         try:
             with self._signals.interruptible():  # the daemon may take long to answer
                 data = self._template.render(client)
         except (Unavailable, TimedOut):
             raise
         except ScuttledError as error:
-            mistake = error
+            template_error = error
         self._debounce.rendered()
-        if self._watch_reads(client):  # includes keys that were missing
-            self._debounce.again(time.monotonic())
-        elif mistake is not None:
-            if mistake.message != self._mistake:
-                _report(self._file, mistake)
-            self._mistake = mistake.message
-        elif data == self._failed and time.monotonic() < self._retry_at:
-            self._debounce.again(self._retry_at)
+        if self._update_watch(client):  # also after an error: it may be about a missing key
+            self._debounce.schedule(time.monotonic())
+        elif template_error is not None:
+            if template_error.message != self._last_error:
+                _report(self._file, template_error)
+            self._last_error = template_error.message
+        elif data == self._rejected and time.monotonic() < self._retry_at:
+            self._debounce.schedule(self._retry_at)
         else:
-            self._mistake = ""
+            self._last_error = ""
             try:
                 _report(self._file, "written" if self._file.put(data) else "unchanged")
-                self._failed = None
+                self._rejected = None
             except (CantCreate, DataError, StorageError) as error:
                 _report(self._file, error)
-                if data != self._failed:
+                if data != self._rejected:
                     self._backoff.reset()
                 self._retry_at = time.monotonic() + self._backoff.next_s()
-                self._failed = data
-                self._debounce.again(self._retry_at)
+                self._rejected = data
+                self._debounce.schedule(self._retry_at)
 
-    def _watch_reads(self, client: Client) -> bool:
+    def _update_watch(self, client: Client) -> bool:
         """Watch all that was read. Returns True if some of it was not watched before."""
-        for name, read in self._template.reads.items():
-            self._reads.setdefault(name, set()).update(read)
-        # A watch has either one model or all.
+        for name, read_patterns in self._template.reads.items():
+            self._reads.setdefault(name, set()).update(read_patterns)
+        # A watch covers either one model or all of them (""). No patterns means all keys.
         model = "" if len(self._reads) > 1 else next(iter(self._reads), self._settings.model)
         patterns = sorted({*chain.from_iterable(self._reads.values())})
         if "" in patterns or len(patterns) > PATTERNS_MAX:
@@ -337,15 +340,15 @@ class RenderLoop:
         if self._watched == (model, patterns):
             return False
         self._watched = model, patterns
-        if self._news is not None:
-            self._news.close()
+        if self._stream is not None:
+            self._stream.close()
         self._watch = KeyWatch(patterns, model, False, "")
         self._begin_watch(client)
         return True
 
     def _begin_watch(self, client: Client) -> None:
-        self._news = client.stream("watch", live=True, **self._watch.fields())
-        if self._watch.is_new:  # it cannot know what changed before
+        self._stream = client.stream("watch", live=True, **self._watch.fields())
+        if self._watch.is_new:  # a new watch does not report earlier changes
             self._debounce.changed(time.monotonic())
 
 

@@ -74,17 +74,17 @@ def serve(
             "unexpected argument: serve takes only options",
             hint="scuttled serve --help",
         )
-    given = {**flags, "socket": settings.socket}
+    overrides = {**flags, "socket": settings.socket}
 
     def read() -> config.Loaded:
-        return config.load(os.environ, file=file, flags=given)
+        return config.load(os.environ, file=file, flags=overrides)
 
     loaded = read()
     os.umask(os.umask(0) & 0o077)  # a umask that removes our own rights would make files unusable
     tracebacks = settings.verbose > 1
     set_up_logging(loaded.config.log_level, loaded.config.log_format, tracebacks=tracebacks)
     try:
-        invitation = invitation_of((join, *pieces), None) or join if join else ""
+        invitation = (invitation_of((join, *pieces), None) or join) if join else ""
         daemon.serve(
             loaded, say=output.say, read=read, invitation=invitation, is_watched=output.is_watched()
         )

@@ -12,7 +12,7 @@ TYPE_CHECKING = False  # as in `typing`, which is slow to import
 if TYPE_CHECKING:
     from typing import Any
 
-Level = int | str | None  # of --wait: a number of members, "majority" or "all"
+WaitLevel = int | str | None  # of --wait: a number of members, "majority" or "all"
 
 _GRACE_S = 2.0  # extra time for the daemon to report a timeout, and how many members have a write
 
@@ -59,7 +59,7 @@ def read_value(
 # --- `--wait`: a write that returns when other nodes have it on disk, too ---
 
 
-def _level(text: str) -> int | str:
+def _parse_wait(text: str) -> int | str:
     if text in ("majority", "all"):
         return text
     if text.isascii() and text.isdigit() and int(text):
@@ -70,12 +70,12 @@ def _level(text: str) -> int | str:
 _WAIT = option(
     "--wait N|majority|all",
     "Wait until N other members have it on disk; exit with 75 after --timeout [5s].",
-    _level,
+    _parse_wait,
     complete=("majority", "all"),
 )
 
 
-def _wait_fields(settings: Settings, level: Level) -> "dict[str, Any]":
+def _wait_fields(settings: Settings, level: WaitLevel) -> "dict[str, Any]":
     """Return the fields of a request that waits, and `wait_s`, the timeout of the client."""
     if level is None:
         return {}
@@ -83,16 +83,16 @@ def _wait_fields(settings: Settings, level: Level) -> "dict[str, Any]":
     return {"wait": level, "wait_ms": int(wait_s * 1000), "wait_s": wait_s + _GRACE_S}
 
 
-def _held_text(done: "dict[str, Any]") -> str:
+def _replicas_text(answer: "dict[str, Any]") -> str:
     """Return `, saved on 2 of 4 other members`, or "" if the write did not wait."""
-    if "held" not in done:
+    if "held" not in answer:
         return ""
-    return f", saved on {done['held']} of {done['members'] - 1} other members"
+    return f", saved on {answer['held']} of {answer['members'] - 1} other members"
 
 
-def _held_fields(done: "dict[str, Any]") -> "dict[str, Any]":
-    """Return the same as fields for --json."""
-    return {what: done[what] for what in ("held", "members") if what in done}
+def _replicas_fields(answer: "dict[str, Any]") -> "dict[str, Any]":
+    """Return the counts of `_replicas_text` as fields for --json."""
+    return {name: answer[name] for name in ("held", "members") if name in answer}
 
 
 # --- commands ---
@@ -108,7 +108,7 @@ def set_(
     ttl: float | None = option("--ttl D", "Delete the key after this time: 30s.", lifetime),
     if_absent: bool = option("--if-absent", "Write only if this node has no such key."),
     if_rev: str | None = option("--if-rev REV", "Write only if the key has this revision here."),
-    wait: Level = _WAIT,
+    wait: WaitLevel = _WAIT,
 ) -> None:
     """Set KEY to VALUE.
 
@@ -131,38 +131,43 @@ def set_(
     kind, content = read_value(key, value, path, is_json=json_value)
     model = settings.model
     fields: dict[str, Any] = {
-        **{"model": model, "key": key, "kind": kind, "value": content},
-        **{"ttl_ms": int((ttl or 0) * 1000), "if_absent": if_absent, "if_rev": if_rev or ""},
+        "model": model,
+        "key": key,
+        "kind": kind,
+        "value": content,
+        "ttl_ms": int((ttl or 0) * 1000),
+        "if_absent": if_absent,
+        "if_rev": if_rev or "",
     }
     with settings.connect() as client:
-        done = client.request("set", **fields, **_wait_fields(settings, wait))
-        other = ""
+        answer = client.request("set", **fields, **_wait_fields(settings, wait))
+        lookalike = ""
         if not key.isascii():
             from scuttled.cli import model_keys  # slow to import, and rarely needed
 
-            other = model_keys.find_other_form(client, model, key)
-    if warning := done.get("warning"):
+            lookalike = model_keys.find_other_form(client, model, key)
+    if warning := answer.get("warning"):
         output.say(f"scuttled: {warning}")
 
-    form, rev = settings.form, done["rev"]
+    form, rev = settings.form, answer["rev"]
     if form == "json":
         from scuttled.client.json_form import revision
 
         written = {"model": model, "key": key, "rev": rev, "node": revision(rev)[0]}
-        output.emit({**written, **_held_fields(done)})
+        output.emit({**written, **_replicas_fields(answer)})
     elif form == "table" and not settings.quiet and output.is_tty():
         from scuttled.cli.formatting import escape
 
-        # A line that fits the width of the terminal.
-        front = f"{escape(key)} = "
+        # Cut the value so that the line fits the terminal. A character has at most 4 bytes.
+        prefix = f"{escape(key)} = "
         note = ", checked on this node only" if if_absent or if_rev else ""
-        back = f"  (rev {rev}{note}{_held_text(done)})"
-        room = max((output.width() or 80) - output.span(front) - len(back), 20)
-        output.write(f"{front}{output.cut(escape(content[: 4 * room]), room)}{back}\n")
-    if other:
+        suffix = f"  (rev {rev}{note}{_replicas_text(answer)})"
+        width = max((output.width() or 80) - output.span(prefix) - len(suffix), 20)
+        output.write(f"{prefix}{output.cut(escape(content[: 4 * width]), width)}{suffix}\n")
+    if lookalike:
         output.flush()
         message = f"{model_keys.LOOKS_THE_SAME}; it was not changed"
-        settings.advise(message, settings.command_for(key, other))
+        settings.advise(message, settings.command_for(key, lookalike))
 
 
 @command("del", dashes=1)
@@ -172,7 +177,7 @@ def del_(
     prefix: bool = option("--prefix", "Delete every key that begins with KEY."),
     dry_run: bool = option("--dry-run", "List the keys that would be deleted, and keep them."),
     yes: bool = option("--yes", "Do not ask before deleting by prefix."),
-    wait: Level = _WAIT,
+    wait: WaitLevel = _WAIT,
 ) -> None:
     """Delete each KEY, on all nodes. Exits with 1 if none of them existed.
 
@@ -206,26 +211,28 @@ def del_(
             return
         if prefix and targets:
             settings.confirm(f"delete {counted(len(targets))} of model {model}", yes=yes)
-        *most, last = in_parts(targets)
-        requests = (("del", {"model": model, "keys": keys}) for keys in most)
+
+        # Only the last request waits for other members: once they have it, they have all others.
+        *leading, last = in_parts(targets)
+        requests = (("del", {"model": model, "keys": keys}) for keys in leading)
         count = 0
         try:
-            for done in client.pipeline(requests, window=BATCHES):
-                count += done["count"]
-            saved = _wait_fields(settings, wait)
-            done = client.request("del", model=model, keys=last, **saved)
+            for answer in client.pipeline(requests, window=BATCHES):
+                count += answer["count"]
+            answer = client.request("del", model=model, keys=last, **_wait_fields(settings, wait))
         except BaseException:
-            if most:
+            if leading:
                 output.say(f"scuttled: interrupted: {counted(count)} deleted, maybe more")
             raise
-        count += done["count"]
-        other = "" if count else find_other_form(client, model, keys[0])
+        count += answer["count"]
+        lookalike = "" if count else find_other_form(client, model, keys[0])
     if settings.json:
-        output.emit({"model": model, "count": count, **_held_fields(done)})
+        output.emit({"model": model, "count": count, **_replicas_fields(answer)})
     if not count:
-        if other:
+        if lookalike:
             message = f"no key {keys[0]!r} in model {model}, but {LOOKS_THE_SAME}"
-            raise Refused(f"nothing deleted: {message}", hint=settings.command_for(keys[0], other))
+            hint = settings.command_for(keys[0], lookalike)
+            raise Refused(f"nothing deleted: {message}", hint=hint)
         message = f"no key {keys[0]!r}" if len(keys) == 1 else "none of these keys"
         hint = ""
         if is_pattern(keys[0]):  # taken literally, to prevent accidental mass deletion
@@ -233,7 +240,7 @@ def del_(
 
             hint = join(["scuttled", "del", "--dry-run", "--prefix", keys[0].rstrip("*")])
         raise Refused(f"nothing deleted: {message} in model {model}", hint=hint)
-    settings.say(f"{counted(count)} deleted from {model}{_held_text(done)}")
+    settings.say(f"{counted(count)} deleted from {model}{_replicas_text(answer)}")
 
 
 @command("emit", dashes=2)
@@ -245,7 +252,7 @@ def emit(
         "--file PATH", "Read the payload from this file; - is standard input."
     ),
     json_value: bool = option("--json-value", "Fail unless the payload is valid JSON."),
-    wait: Level = _WAIT,
+    wait: WaitLevel = _WAIT,
 ) -> None:
     """Emit event NAME, with an optional PAYLOAD.
 
@@ -262,13 +269,13 @@ def emit(
     if payload is not None or path is not None:
         kind, content = read_value(name, payload, path, is_json=json_value)
     model = settings.events_model
-    waiting = _wait_fields(settings, wait)
-    done = settings.request("emit", model=model, name=name, kind=kind, value=content, **waiting)
+    fields = {"model": model, "name": name, "kind": kind, "value": content}
+    answer = settings.request("emit", **fields, **_wait_fields(settings, wait))
     if settings.json:
-        entry = done["entry"]
-        output.emit({"model": model, "event": name, "entry": entry, **_held_fields(done)})
+        entry = answer["entry"]
+        output.emit({"model": model, "event": name, "entry": entry, **_replicas_fields(answer)})
     elif settings.form == "table":
-        settings.say(f"{name} emitted{_held_text(done)}")
+        settings.say(f"{name} emitted{_replicas_text(answer)}")
 
 
 @command("call", dashes=2)
@@ -276,7 +283,7 @@ def call(
     settings: Settings,
     operation: str = argument("OP", complete="operations"),
     args: tuple[str, ...] = argument("[ARG...]", blank=True),
-    wait: Level = _WAIT,
+    wait: WaitLevel = _WAIT,
 ) -> None:
     """Call operation OP of the model (-m) with its arguments.
 
@@ -292,11 +299,11 @@ def call(
     from scuttled.strict_json import dump_json
 
     values = [parsed[0] if (parsed := parse_json(arg)) else arg for arg in args]
-    about = {"model": settings.model, "operation": operation}
-    done = settings.request("call", **about, args=values, **_wait_fields(settings, wait))
-    result = done.get("result")
+    fields = {"model": settings.model, "operation": operation}
+    answer = settings.request("call", **fields, args=values, **_wait_fields(settings, wait))
+    result = answer.get("result")
     if settings.json:
-        output.emit({**about, "result": result, **_held_fields(done)})
+        output.emit({**fields, "result": result, **_replicas_fields(answer)})
         return
     items = result if isinstance(result, list) else [] if result is None else [result]
     for item in items:

@@ -13,7 +13,7 @@ from scuttled.strict_json import dump_json
 from scuttled.units import counted, format_bytes, format_duration
 from scuttled.version import __version__
 
-_SKEW_MS_WORTH_TELLING = 500  # the daemon warns from the same difference on
+_SKEW_WARNING_MS = 500  # the daemon uses the same threshold
 
 
 @command("status")
@@ -27,32 +27,32 @@ def status(
         scuttled status --check -q || echo degraded
         scuttled status -j
     """
-    found = settings.request("status")
+    answer = settings.request("status")
     if settings.json:
-        output.emit(found)
+        output.emit(answer)
     elif settings.quiet:
         pass
     elif settings.form == "plain":
-        for name, value in found.items():
-            nested = isinstance(value, dict | list | bool)  # stays JSON
-            output.write(output.plain_line([name, dump_json(value) if nested else value]))
+        for name, value in answer.items():
+            is_json = isinstance(value, dict | list | bool)  # stays JSON
+            output.write(output.plain_line([name, dump_json(value) if is_json else value]))
     else:
-        for message in headlines(found):
+        for message in headlines(answer):
             output.line(message)
-        for label, message in screen(found):
+        for label, message in screen(answer):
             output.write(output.hanging(f"{label:<9}", message, 9))
-        if found["links"]:
+        if answer["links"]:
             output.write("\n")
-            show_peers(settings, found["links"])
-    if check and not found["healthy"]:
+            show_peers(settings, answer["links"])
+    if check and not answer["healthy"]:
         if settings.quiet:
             raise Exit(Refused.code)
-        summary = [found["summary"]] if "summary" in found else []  # older daemons have none
+        summary = [answer["summary"]] if "summary" in answer else []  # older daemons have none
         # If a machine is silent, the summary has the same text as that problem.
-        problems = "; ".join(dict.fromkeys([*summary, *found["problems"]]))
-        hints = [problem["hint"] for problem in problems_of(found) if problem["hint"]]
+        problems = "; ".join(dict.fromkeys([*summary, *answer["problems"]]))
+        hints = [problem["hint"] for problem in problems_of(answer) if problem["hint"]]
         message = problems or "the daemon gave no reason"
-        raise Refused(f"{_label(found)} is degraded: {message}", hint=hints[0] if hints else "")
+        raise Refused(f"{_label(answer)} is degraded: {message}", hint=hints[0] if hints else "")
 
 
 def _label(status: dict[str, Any]) -> str:
@@ -76,16 +76,16 @@ def facts_line(status: dict[str, Any]) -> str:
 
 def problems_of(status: dict[str, Any]) -> list[dict[str, str]]:
     """Return the text and hint of each problem. Older daemons give no hints."""
-    found: list[dict[str, str]] = status.get("diagnoses") or [
+    problems: list[dict[str, str]] = status.get("diagnoses") or [
         {"words": message, "hint": ""} for message in status["problems"]
     ]
-    return found
+    return problems
 
 
 def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the labels and texts between the headlines and the table of links.
 
-    Older daemons lack some fields: those that are read by `get`.
+    Fields that older daemons lack are read with `status.get`.
     """
     process = f"up {format_duration(status['uptime_s'])}  pid {status['pid']}"
     yield "node", f"{process}  scuttled {status['version']}  cluster {status['cluster']}"
@@ -96,9 +96,9 @@ def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         listen += " (no peer is known to reach it)"
     yield "listen", listen
     yield "control", status["control"]
-    held = f"models {len(status['models'])}  keys {status['keys']:,}"
+    counts = f"models {len(status['models'])}  keys {status['keys']:,}"
     sizes = f"size {format_bytes(status['bytes'])}  memory {format_bytes(status['rss_bytes'])}"
-    yield "state", f"{held}  {sizes}"
+    yield "state", f"{counts}  {sizes}"
 
     # How many deleted and expired keys are remembered, and for which members.
     deleted = status["deleted"]
@@ -122,8 +122,8 @@ def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     limited = [flow for flow in flows if flow["allowed_per_s"] is not None]
     for flow in limited:
         wanted, allowed = (f"{flow[f'{name}_per_s']:,.1f}" for name in ("wanted", "allowed"))
-        way = f"{flow['held']} held back" if flow["enforced"] else "not enforced"
-        message = f"{flow['type']}: writers want {wanted} updates/s, allowed {allowed}, {way}"
+        effect = f"{flow['held']} held back" if flow["enforced"] else "not enforced"
+        message = f"{flow['type']}: writers want {wanted} updates/s, allowed {allowed}, {effect}"
         yield "flow", f"{message}: {flow['why']}"
     if flows and not limited:
         total = sum(flow["wanted_per_s"] for flow in flows)
@@ -133,18 +133,17 @@ def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         storage = status["storage"]
         message = f"{status['data']}  {format_bytes(storage['bytes'] or 0)}  sync {status['sync']}"
         message += f"  unsaved {storage['unsaved']:,}"
-        yield (
-            "storage",
-            message + (f"  failing: {fault}" if (fault := storage.get("failing")) else ""),
-        )
+        if fault := storage.get("failing"):
+            message += f"  failing: {fault}"
+        yield "storage", message
     else:
         yield "storage", "memory only: everything is lost when the daemon stops"
-    if abs(status["skew_ms"] or 0) >= _SKEW_MS_WORTH_TELLING or status["future"]:
-        apart = format_duration(abs(status["skew_ms"] or 0) / 1000)
+    if abs(status["skew_ms"] or 0) >= _SKEW_WARNING_MS or status["future"]:
+        skew = format_duration(abs(status["skew_ms"] or 0) / 1000)
         refused = f"{status['future']:,} updates from the future rejected"
-        yield "clock", f"differs from a peer by {apart}, {refused}"
-    if doubted := status.get("doubted"):
-        causes = ", ".join(f"{count:,} {cause}" for cause, count in sorted(doubted.items()))
+        yield "clock", f"differs from a peer by {skew}, {refused}"
+    if rejected := status.get("doubted"):
+        causes = ", ".join(f"{count:,} {cause}" for cause, count in sorted(rejected.items()))
         yield "trust", f"updates rejected: {causes}"
     reload = status.get("reload") or {"refused": "", "waiting": []}
     if reload["refused"]:
@@ -188,9 +187,9 @@ def reload(settings: Settings) -> None:
         output.flush()
     else:
         settings.done("nothing has changed", result="unchanged")
-    later = [change["setting"] for change in changes if change["result"] == "needs restart"]
-    if later:
-        raise Refused(f"not applied until the daemon restarts: {', '.join(later)}")
+    pending = [change["setting"] for change in changes if change["result"] == "needs restart"]
+    if pending:
+        raise Refused(f"not applied until the daemon restarts: {', '.join(pending)}")
 
 
 @command("leave")
@@ -213,22 +212,22 @@ def version(settings: Settings) -> None:
         scuttled version -j
     """
     daemon: dict[str, Any] = {}
-    absent = ""
+    reason = ""
     try:
         with settings.connect() as client:
             daemon = client.hello()
     except (Unavailable, NotPermitted, TimedOut) as error:
-        absent = error.message
-    found = daemon.get("version")
+        reason = error.message
+    daemon_version = daemon.get("version")
     if settings.json:
         import platform
 
         names = ("protocol", "node", "name", "cluster")
-        about = {name: daemon.get(name) for name in names} if daemon else {"reason": absent}
+        details = {name: daemon.get(name) for name in names} if daemon else {"reason": reason}
         python = platform.python_version()
-        output.emit({"client": __version__, "python": python, "daemon": found, **about})
+        output.emit({"client": __version__, "python": python, "daemon": daemon_version, **details})
         return
     where = f"on {daemon.get('name') or daemon.get('node')}, cluster {daemon.get('cluster')}"
     settings.show_one(f"client  {__version__}", ["client", __version__], {})
-    message = f"daemon  {found}  {where}" if daemon else f"daemon  {absent}"
-    settings.show_one(message, ["daemon", found], {})
+    message = f"daemon  {daemon_version}  {where}" if daemon else f"daemon  {reason}"
+    settings.show_one(message, ["daemon", daemon_version], {})

@@ -20,7 +20,7 @@ from scuttled.errors import SIGNALLED, Exit, TimedOut, Unavailable, UsageError, 
 from scuttled.printable import one_line
 
 _INTERVAL_MIN_S = 0.1
-_LAST_S = 2.0  # time for an orderly end after the terminal is gone
+_HANGUP_GRACE_S = 2.0  # time for an orderly end after the terminal is gone
 
 
 @command("top", no_batch="it runs until it is stopped")
@@ -47,10 +47,10 @@ def top(
     """
     if interval_s < _INTERVAL_MIN_S:
         raise UsageError(f"invalid --interval of {interval_s:g} s (minimum: {_INTERVAL_MIN_S:g} s)")
-    is_seen = output.is_tty() and output.is_watched() and settings.form == "table"
-    has_keys = sys.stdin is not None and sys.stdin.isatty()
+    is_terminal = output.is_tty() and output.is_watched() and settings.form == "table"
+    has_keyboard = sys.stdin is not None and sys.stdin.isatty()
     can_draw = settings.environ.get("TERM", "dumb") != "dumb"
-    if number is None and is_seen and has_keys and can_draw:
+    if number is None and is_terminal and has_keyboard and can_draw:
         _show_screen(settings, interval_s)
     signals = DeferredSignals()
     absence = Absence(settings, signals)
@@ -64,7 +64,7 @@ def top(
                 absence.pause(error)
                 continue
             absence.end()
-            output.write(_line(settings, status))
+            output.write(_format_line(settings, status))
             output.flush()
             written += 1
             if written == number:
@@ -89,35 +89,35 @@ def _show_screen(settings: Settings, interval_s: float) -> NoReturn:
         os.environ["NO_COLOR"] = "1"  # textual reads this variable
     timeout_s = TIMEOUT_S if settings.timeout_s is None else settings.timeout_s
     app = TopApp(Feed(path, timeout_s, interval_s), settings.model)
-    Thread(target=_end_with_terminal, args=(sys.stdin.fileno(),), daemon=True).start()
+    Thread(target=_exit_on_hangup, args=(sys.stdin.fileno(),), daemon=True).start()
     code = app.run(mouse=False)
     if app.failure is not None:
         raise app.failure
     raise Exit(code or 0)
 
 
-def _end_with_terminal(fd: int) -> None:
+def _exit_on_hangup(fd: int) -> None:
     """End the process once its terminal is gone.
 
     There may be no SIGHUP in that case, and a write to the terminal could then block forever.
     """
-    gone = select.poll()
-    gone.register(fd, 0)
-    [(_, event)] = gone.poll()
+    poller = select.poll()
+    poller.register(fd, 0)
+    [(_, event)] = poller.poll()
     if event & select.POLLHUP:  # other events do not say that it is gone
-        time.sleep(_LAST_S)
+        time.sleep(_HANGUP_GRACE_S)
         os._exit(SIGNALLED + signal.SIGHUP)
 
 
-def _line(settings: Settings, status: dict[str, Any]) -> str:
+def _format_line(settings: Settings, status: dict[str, Any]) -> str:
     """Return the line for one interval, in the output format of the user."""
     now_ms = int(time.time() * 1000)
     lag = max((link["lag"] or 0 for link in status["links"]), default=0)
     if settings.form == "table":
         rates = f"in {status['rate_in']:,.1f}/s  out {status['rate_out']:,.1f}/s  lag {lag:,}"
-        first = headlines(status)
-        problems = "; ".join(message for message in status["problems"] if message not in first)
-        parts = [clock_time(now_ms), "  ".join(first), f" {facts_line(status)}", f" {rates}"]
+        headings = headlines(status)
+        problems = "; ".join(message for message in status["problems"] if message not in headings)
+        parts = [clock_time(now_ms), "  ".join(headings), f" {facts_line(status)}", f" {rates}"]
         return one_line(" ".join([*parts, f" {problems}"] if problems else parts)) + "\n"
     # The values are also the columns of a plain line, so new fields are added at the end.
     names = ("name", "node", "healthy", "peers_up", "peers_configured", "members", "keys")

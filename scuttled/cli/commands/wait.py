@@ -54,7 +54,7 @@ def wait(
         raise UsageError("missing condition (--up, --peers, --synced or --key)")
     limit_s = (settings.wait_s(0) or None) if conditions else settings.timeout_s
     try:
-        _wait(settings, conditions, limit_s, awaits_daemon=up)
+        _wait_with_retries(settings, conditions, limit_s, awaits_daemon=up)
     except TimedOut as error:
         if limit_s is None:
             raise  # the daemon is there but hangs
@@ -64,41 +64,41 @@ def wait(
         output.emit({"ok": True})
 
 
-def _wait(
+def _wait_with_retries(
     settings: Settings, conditions: dict[str, object], limit_s: float | None, *, awaits_daemon: bool
 ) -> None:
     """Wait for the conditions, on as many connections as it takes.
 
     A daemon that is missing from the start is an error unless `awaits_daemon`. Raises TimedOut.
     """
-    until = math.inf if limit_s is None else time.monotonic() + limit_s
+    deadline = math.inf if limit_s is None else time.monotonic() + limit_s
     while True:
-        is_there = awaits_daemon  # or was there before
-        left_s = max(until - time.monotonic(), _RETRY_S)  # time for an answer, also at the end
+        may_retry = awaits_daemon  # also becomes True once the daemon has answered
+        left_s = max(deadline - time.monotonic(), _RETRY_S)  # time for an answer, also at the end
         try:
             with Client.connect(settings.paths(), min(left_s, limit_s or TIMEOUT_S)) as client:
                 client.hello()
-                is_there = True
+                may_retry = True
                 if settings.verbose:
                     output.say(f"scuttled: connected to {client.path}")
                 if conditions and limit_s is None:
                     client.request("wait", wait_s=None, **conditions)
                 elif conditions:  # after a timeout, the daemon reports what is missing
-                    left_s = max(until - time.monotonic(), 0.001)
+                    left_s = max(deadline - time.monotonic(), 0.001)
                     wait_ms = max(round(left_s * 1000), 1)
                     client.request("wait", wait_s=left_s + _GRACE_S, wait_ms=wait_ms, **conditions)
                 return
         except Unavailable as error:
-            if not is_there:
+            if not may_retry:
                 raise
-            away: ScuttledError = error
+            last_error: ScuttledError = error
         except TimedOut as error:
             if limit_s is None or not awaits_daemon:
                 raise
-            away = error
+            last_error = error
         if not awaits_daemon:
-            settings.say(f"scuttled: {away.message}: waiting for it to come back")
+            settings.say(f"scuttled: {last_error.message}: waiting for it to come back")
         awaits_daemon = True
-        if time.monotonic() >= until:
-            raise TimedOut(away.message)
+        if time.monotonic() >= deadline:
+            raise TimedOut(last_error.message)
         time.sleep(_RETRY_S)
