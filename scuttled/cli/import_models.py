@@ -23,7 +23,7 @@ from scuttled.client.json_form import parse_json, value_fields
 TIME_MAX = 2**63 - 1
 WITH_STATE = ("value", "log", "events", "set", "counter", "doc", "sequence")
 
-_PUSHED_MAX = 200  # values of a sequence in one call
+_INSERT_BATCH = 200  # values that one call inserts into a sequence
 
 
 # --- types with a state ---
@@ -61,8 +61,8 @@ def calls(data_type: str, state: Any) -> Iterator[tuple[str, list[Any]]]:
         case "doc":
             yield from (("put", [row, fields]) for row, fields in state.items())
         case "sequence":
-            for at in range(0, len(state), _PUSHED_MAX):
-                yield "insert", [at, state[at : at + _PUSHED_MAX]]
+            for start in range(0, len(state), _INSERT_BATCH):
+                yield "insert", [start, state[start : start + _INSERT_BATCH]]
         case "events":
             # Events keep the name of their entry, so that listeners skip those they have processed.
             # An export of an earlier release has no such names.
@@ -86,25 +86,26 @@ def plain_state(data_type: str, state: Any) -> Any:
     """Return a state with values as operations take them: bytes as text with surrogate escapes."""
     match data_type:
         case "value":
-            return _plain(state)
+            return _unwrap(state)
         case "log" | "sequence":
-            return [_plain(value) for value in state]
+            return [_unwrap(value) for value in state]
         case "events":
-            return [{**event, "payload": _plain(event["payload"])} for event in state]
+            return [{**event, "payload": _unwrap(event["payload"])} for event in state]
         case "doc":
             return {
-                row: {field: _plain(value) for field, value in fields.items()}
+                row: {field: _unwrap(value) for field, value in fields.items()}
                 for row, fields in state.items()
             }
     return state  # sets and counters hold their elements without a wrapper
 
 
 def _is_wrapped(value: object) -> bool:
-    """Return True for an object that wraps a value, which would be ambiguous without it."""
+    """Return True if `value` has the form of the wrapper that `value_fields` creates."""
     return isinstance(value, dict) and ("value_b64" in value or {"kind", "value"} <= value.keys())
 
 
-def _plain(value: Any) -> Any:
+def _unwrap(value: Any) -> Any:
+    """Return the value inside a wrapper; any other value unchanged."""
     if not _is_wrapped(value):
         return value
     if "value" in value:
@@ -117,37 +118,37 @@ def _plain(value: Any) -> Any:
     return data.decode("utf-8", "surrogateescape")
 
 
-def is_same(data_type: str, one: Any, other: Any) -> bool:
+def is_same(data_type: str, first: Any, second: Any) -> bool:
     """Return True if both states are equal, whatever the order of names in their objects.
 
     Entries of events are not compared, since exports of earlier releases have no names for them.
     """
     if data_type == "events":
-        one, other = ([[e["name"], e["payload"]] for e in state] for state in (one, other))
+        first, second = ([[e["name"], e["payload"]] for e in state] for state in (first, second))
     # Compared as text, since 1 == True in Python.
-    return json.dumps(one, sort_keys=True) == json.dumps(other, sort_keys=True)
+    return json.dumps(first, sort_keys=True) == json.dumps(second, sort_keys=True)
 
 
 # --- other types ---
 
 
-def own_updates(fields: dict[str, Any]) -> dict[str, Any] | None:
+def parse_updates(fields: dict[str, Any]) -> dict[str, Any] | None:
     """Return updates and clock from the line of a model, as `merge` takes them; None if invalid."""
     updates = fields.get("updates")
     clock = fields.get("clock")
     if not isinstance(updates, list) or not isinstance(clock, dict):
         return None
-    found = []
+    decoded = []
     for update in updates:
         match update:
             case [str(change), int(time), str(source)] if _is_time(time):
                 try:
-                    found.append([from_base64(change), time, source])
+                    decoded.append([from_base64(change), time, source])
                 except ValueError:
                     return None
             case _:
                 return None
-    return {"updates": found, "clock": clock} if all(map(_is_time, clock.values())) else None
+    return {"updates": decoded, "clock": clock} if all(map(_is_time, clock.values())) else None
 
 
 def _is_time(value: object) -> bool:
