@@ -60,8 +60,8 @@ def test_calls_run_in_parallel_and_those_without_an_answer_are_left_out(monkeypa
 
     monkeypatch.setattr(network, "time", SimpleNamespace(monotonic=late))
     try:
-        assert network.side_by_side(ask, ["dead1", "db1", "dead2", "db1"], 0.2) == {"db1": "DB1"}
-        assert network.side_by_side(ask, ["a", "b"], 3600.0) == {"a": "A", "b": "B"}
+        assert network.in_parallel(ask, ["dead1", "db1", "dead2", "db1"], 0.2) == {"db1": "DB1"}
+        assert network.in_parallel(ask, ["a", "b"], 3600.0) == {"a": "A", "b": "B"}
     finally:
         never.set()
 
@@ -98,7 +98,7 @@ def test_members_with_the_same_name_are_reported():
 
 def test_a_changed_file_has_the_command_that_applies_it():
     def found(**compared):
-        context = CheckContext({}, status={"pid": 1}, compared=compared)
+        context = CheckContext({}, status={"pid": 1}, config_diff=compared)
         return [text(symptom) for symptom in machine.configuration(context)]
 
     peers = {"setting": "cluster.peers", "result": "needs reload", "old": "[]", "new": '["db1"]'}
@@ -135,7 +135,7 @@ def test_dialling_distinguishes_open_closed_and_missing_sockets(tmp_path):
         addresses = [f"127.0.0.1:{sock.getsockname()[1]}" for sock in (there, bound)]
         addresses += [f"unix:{tmp_path}/s", f"unix:{tmp_path}/none"]
         came = [network.dial_all(addresses)[address] for address in addresses]
-        holder = network.holder_of(there.getsockname()[1])
+        holder = network.port_owner(there.getsockname()[1])
     assert [attempt.outcome for attempt in came] == ["ok", "refused", "ok", "failed"]
     assert came[3].text == "No such file or directory"
     if which("ss"):
@@ -157,7 +157,7 @@ def test_a_peer_that_is_not_linked_has_a_reason_and_a_hint():
         ("unreachable", "ip -brief address; ip route; ip -6 route"),
         ("dropped", "ssh db1 'sudo ufw allow 7960/tcp || sudo firewall-cmd --add-port=7960/tcp'"),
     ):
-        found = network.judge_peer("db1", Attempt(outcome, "why"))
+        found = network.diagnose_peer("db1", Attempt(outcome, "why"))
         assert found == ("peer", "fail", "db1: why", hint)
     for state, reason, expected in (
         ("refused", "not invited", "fail db1 answers, but is not linked: not invited -> scuttled"),
@@ -165,7 +165,7 @@ def test_a_peer_that_is_not_linked_has_a_reason_and_a_hint():
         ("never", "", "warn db1 answers, but is not linked yet -> scuttled peers"),
     ):
         row = {"state": state, "reason": reason, "hint": ""}
-        assert text(network.judge_peer("db1", OK, row)).startswith(expected)
+        assert text(network.diagnose_peer("db1", OK, row)).startswith(expected)
 
 
 def test_a_dead_name_server_is_one_finding_for_all_names(monkeypatch, tmp_path):
@@ -226,7 +226,7 @@ def test_a_node_that_peers_cannot_dial_is_reported(monkeypatch):
 def test_the_reason_why_a_port_is_not_free_is_reported(monkeypatch):
     def findings(listen, error, holder, no_daemon):
         monkeypatch.setattr(network, "_bind", lambda address: error)
-        monkeypatch.setattr(network, "holder_of", lambda port: holder)
+        monkeypatch.setattr(network, "port_owner", lambda port: holder)
         config = Config(name="a", data=Path("/s"), socket="/c", listen=listen)
         return [*map(text, network.listener(CheckContext({}, config, no_daemon=no_daemon)))]
 
@@ -363,8 +363,8 @@ def test_the_restart_hint_kills_only_processes_of_scuttled():
 
 def test_the_hint_for_another_socket_is_taken_from_its_command_line():
     command = ["python3", "scuttled", "serve", "--socket", "/run/my sock", "--memory"]
-    assert machine.other_socket(command) == "scuttled doctor --socket '/run/my sock'"
-    assert "ss -lxp" in machine.other_socket(["scuttled", "serve"])
+    assert machine.other_socket_hint(command) == "scuttled doctor --socket '/run/my sock'"
+    assert "ss -lxp" in machine.other_socket_hint(["scuttled", "serve"])
 
 
 def test_a_user_without_a_daemon_checks_the_state_of_the_service(tmp_path, monkeypatch):
