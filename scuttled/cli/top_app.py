@@ -7,9 +7,9 @@
     1 members  2 models  3 keys  4 changes  5 logs  6 flow
     NAME ...
 
-`lists` has what they show. Only the lists on the screen request their data. The app builds all
-lines, and one widget draws those that have changed: at most four times a second, however much
-arrives. What others wrote is escaped here.
+The lists are in `top_lists`. Only those on the screen request their data. The app builds all lines,
+and one widget draws those that have changed: at most four times a second, however much arrives.
+Text from other users and nodes is escaped here.
 """
 
 import asyncio
@@ -56,8 +56,8 @@ from scuttled.cli.top_lists import (
 from scuttled.errors import INTERRUPTED, SIGNALLED, ScuttledError
 from scuttled.printable import one_line
 
-_DRAWN_S = 0.25  # shortest time between two drawings
-_STILL_S = 1.0  # longest time between them, since the screen has a clock
+_REDRAW_S_MIN = 0.25  # shortest time between two drawings
+_REDRAW_S_MAX = 1.0  # longest time between them, since the screen has a clock
 
 _TALL = 32  # from this number of lines on, there is a second list, and room for more problems
 _WIDE = 110  # from this number of columns on, all columns of a list are shown
@@ -71,13 +71,13 @@ BOLD = Style(bold=True)
 DIM = Style(dim=True)
 RED = Style(color="red")
 GREEN = Style(color="green")
-CHOSEN = Style(reverse=True)
-OPEN = Style(bold=True, underline=True)  # the selected item of the part that does not get the keys
-_MOODS = {
-    Urgency.BAD: RED,
-    Urgency.DOUBTFUL: Style(color="yellow"),
-    Urgency.WELL: PLAIN,
-    Urgency.PAST: DIM,
+SELECTED = Style(reverse=True)
+UNFOCUSED = Style(bold=True, underline=True)  # the title of the list that does not have the focus
+_URGENCY_STYLES = {
+    Urgency.ERROR: RED,
+    Urgency.WARNING: Style(color="yellow"),
+    Urgency.OK: PLAIN,
+    Urgency.INACTIVE: DIM,
 }
 
 # Keys with their action, and what `?` shows: their names, and what they do.
@@ -92,9 +92,9 @@ ACTIONS = (
     ("d", "details", "d", "show a row in full, also for a model"),
     ("backspace,left", "leave_folder", "Backspace, left", "leave a folder"),
     ("slash", "search", "/", "show only rows with a text; for keys also a glob, below the folder"),
-    ("escape", "forget_search", "Esc", "show all rows again"),
+    ("escape", "clear_search", "Esc", "show all rows again"),
     ("s", "sort", "s", "sort by the next column. Red rows stay first"),
-    ("S", "turn_round", "S", "reverse the order"),
+    ("S", "reverse", "S", "reverse the order"),
     ("p", "pause", "p", "pause the lists, but not the header"),
     ("i", "status", "i", "show `scuttled status` in full"),
     ("question_mark,h", "keys", "?", "show this"),
@@ -121,11 +121,11 @@ def folded(facts: Facts, width: int) -> list[str]:
     indent = min(longest, width // 2) + 2
     lines = []
     for label, text in facts:
-        front = output.pad(label, indent)
-        for whole in printable(text).expandtabs().split("\n"):
-            for piece in chop_cells(whole, max(width - indent, _TEXT_WIDTH_MIN)) or [""]:
-                lines.append(front + piece)
-                front = " " * indent
+        prefix = output.pad(label, indent)
+        for text_line in printable(text).expandtabs().split("\n"):
+            for piece in chop_cells(text_line, max(width - indent, _TEXT_WIDTH_MIN)) or [""]:
+                lines.append(prefix + piece)
+                prefix = " " * indent
     return lines
 
 
@@ -148,8 +148,8 @@ class Canvas(Widget):
         width, height = self.size
         strips = [strip.adjust_cell_length(width) for strip in self._lines(width, height)[:height]]
         strips += [Strip.blank(width)] * (height - len(strips))
-        before, self._strips = self._strips, strips
-        changed = [y for y, strip in enumerate(strips) if before[y : y + 1] != [strip]]
+        previous, self._strips = self._strips, strips
+        changed = [y for y, strip in enumerate(strips) if previous[y : y + 1] != [strip]]
         if changed:
             self.refresh(*(Region(0, y, width, 1) for y in changed))
 
@@ -191,31 +191,31 @@ def sparkline(values: Iterable[float], width: int) -> str:
     """Return the last `width` values as bars, scaled so that the largest has full height."""
     bars = "▁▂▃▄▅▆▇█"
     shown = [*values][-width:] if width else []
-    most = max(shown, default=0.0) or 1.0
-    return "".join(bars[round(value / most * (len(bars) - 1))] for value in shown).rjust(width)
+    peak = max(shown, default=0.0) or 1.0
+    return "".join(bars[round(value / peak * (len(bars) - 1))] for value in shown).rjust(width)
 
 
 def rate_line(rates: Mapping[str, Sequence[float]], width: int) -> str:
     """Return a sparkline for each rate with its latest value, in `width` columns."""
     labels = [f"{name} {values[-1]:,.1f}/s " for name, values in rates.items()]
-    room = max((width - sum(map(len, labels)) - 4) // len(labels), 0)
+    bar_width = max((width - sum(map(len, labels)) - 4) // len(labels), 0)
     return "  ".join(
-        label + sparkline(values, room)
+        label + sparkline(values, bar_width)
         for label, values in zip(labels, rates.values(), strict=True)
     )
 
 
-def problem_lines(status: Fields, width: int, most: int) -> list[str]:
-    """Return the problems with their hints in at most `most` lines. The last says if more exist."""
+def problem_lines(status: Fields, width: int, limit: int) -> list[str]:
+    """Return the problems with their hints in at most `limit` lines. A cut is marked."""
     lines = []
-    for found in problems_of(status):
-        hint = f"  hint: {found['hint']}" if found["hint"] else ""
-        text = one_line(found["words"] + hint)
+    for problem in problems_of(status):
+        hint = f"  hint: {problem['hint']}" if problem["hint"] else ""
+        text = one_line(problem["words"] + hint)
         lines += wrap(text, max(width, _TEXT_WIDTH_MIN), subsequent_indent="    ")
-    if len(lines) <= most:
+    if len(lines) <= limit:
         return lines
     more = "…  (i: all)"
-    return [*lines[: most - 1], output.cut(lines[most - 1], width - len(more)).rstrip("…") + more]
+    return [*lines[: limit - 1], output.cut(lines[limit - 1], width - len(more)).rstrip("…") + more]
 
 
 # --- the app ---
@@ -243,7 +243,7 @@ class TopApp(App[int]):
         """`model` is the one whose keys are shown until the user opens another one."""
         super().__init__(ansi_color=True)
         self.failure: Exception | None = None
-        """What went wrong in here, if anything: a bug."""
+        """The exception that ended the application, if any. It is always a bug."""
         self._feed = feed
         self._canvas = Canvas(self._lines)
         self._is_paused = False
@@ -255,7 +255,7 @@ class TopApp(App[int]):
         self._flow = Flow(feed)
         self._main: TopList = self._members
         self._second: TopList = self._changes  # shown on a tall terminal only
-        self._front: TopList = self._main  # the one of both that gets the keys
+        self._active: TopList = self._main  # the one of these two that has the focus
         self._queries: dict[TopList, Worker[None]] = {}  # of the lists on the screen
 
     @property
@@ -273,7 +273,7 @@ class TopApp(App[int]):
             loop.add_signal_handler(number, self.exit, SIGNALLED + number)
         # After Ctrl-Z and `fg`, the terminal no longer shows our screen.
         self.app_resume_signal.subscribe(self, lambda _: self.refresh(layout=True))
-        self.run_worker(self._feed.keep_status())
+        self.run_worker(self._feed.follow_status())
         self.run_worker(self._keep_drawing())
 
     def on_unmount(self) -> None:
@@ -287,167 +287,170 @@ class TopApp(App[int]):
 
     def on_resize(self, event: Resize) -> None:
         if event.size.height < _TALL:
-            self._front = self._main
-        self._query(event.size.height)
+            self._active = self._main
+        self._update_queries(event.size.height)
 
-    def _query(self, height: int) -> None:
+    def _update_queries(self, height: int) -> None:
         """Query the daemon for the lists on the screen, and for no others."""
-        shown = {self._main, self._second} if height >= _TALL else {self._main}
-        for each in self._queries.keys() - shown:
-            self._queries.pop(each).cancel()
-        for each in shown - self._queries.keys():
-            self._queries[each] = self.run_worker(each.keep())
+        visible = {self._main, self._second} if height >= _TALL else {self._main}
+        for top_list in self._queries.keys() - visible:
+            self._queries.pop(top_list).cancel()
+        for top_list in visible - self._queries.keys():
+            self._queries[top_list] = self.run_worker(top_list.follow())
 
     # -- drawing
 
     async def _keep_drawing(self) -> None:
-        """Redraw when there is news, and at least every `_STILL_S` seconds."""
-        news = self._feed.news
+        """Redraw when the data changes, and at least every `_REDRAW_S_MAX` seconds."""
+        changed = self._feed.changed
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(news.wait(), _STILL_S)
-            news.clear()
-            if self._line_is_free() and not isinstance(self.screen, Details):
+                await asyncio.wait_for(changed.wait(), _REDRAW_S_MAX)
+            changed.clear()
+            if self._terminal_is_ready() and not isinstance(self.screen, Details):
                 self._canvas.draw()
-            await asyncio.sleep(_DRAWN_S)
+            await asyncio.sleep(_REDRAW_S_MIN)
 
-    def _line_is_free(self) -> bool:
+    def _terminal_is_ready(self) -> bool:
         """Return False while a slow connection to the terminal has unsent output.
 
         More output would be seen late, and delay the reaction to keys even more.
         """
         if self.is_headless or sys.__stderr__ is None:
             return True
-        _, free, _ = select.select([], [sys.__stderr__], [], 0)  # textual draws to stderr
-        return bool(free)
+        _, writable, _ = select.select([], [sys.__stderr__], [], 0)  # textual draws to stderr
+        return bool(writable)
 
     def _lines(self, width: int, height: int) -> list[Strip]:
         """Return all lines of the screen."""
         is_tall = self.size.height >= _TALL
         lines = [*self._header(width, is_tall=is_tall), self._tabs(width)]
-        room = height - len(lines) - 1  # the last line is the footer
-        below = room * 35 // 100 if is_tall else 0
-        lines += self._table(self._main, width, room - below)
-        if below:
-            style = CHOSEN if self._front is self._second else OPEN
+        available = height - len(lines) - 1  # the last line is the footer
+        second_height = available * 35 // 100 if is_tall else 0
+        lines += self._table(self._main, width, available - second_height)
+        if second_height:
+            style = SELECTED if self._active is self._second else UNFOCUSED
             lines.append(Strip([Segment(f" {self._second.title} ", style)]))
-            lines += self._table(self._second, width, below - 1)
+            lines += self._table(self._second, width, second_height - 1)
         return [*lines, self._footer(width)]
 
     def _header(self, width: int, *, is_tall: bool) -> list[Strip]:
         """Return the state of the node with its problems, how much it holds, and its rates."""
-        status, silence = self._feed.status, self._feed.silence
+        status, outage = self._feed.status, self._feed.outage
         first, *more = headlines(status) if status else ["waiting for the daemon"]
-        style = BOLD + (DIM if silence or not status else GREEN if status["healthy"] else RED)
+        style = BOLD + (DIM if outage or not status else GREEN if status["healthy"] else RED)
         # The time shows that the screen is alive.
         now = clock_time(int(time.time() * 1000)).partition(".")[0]
         right = f"  PAUSED  {now}" if self._is_paused else f"  {now}"
         left = output.pad(one_line(first), max(width - len(right), 0))
         lines = [Strip([Segment(left, style), Segment(right)])]
         lines += [line(one_line(message), width, style) for message in more]
-        if silence:
-            lines.append(line(one_line(silence), width, RED))
+        if outage:
+            lines.append(line(one_line(outage), width, RED))
         elif status:
-            most = _PROBLEMS_MAX_TALL if is_tall else _PROBLEMS_MAX
-            lines += [line(text, width, RED) for text in problem_lines(status, width, most)]
+            limit = _PROBLEMS_MAX_TALL if is_tall else _PROBLEMS_MAX
+            lines += [line(text, width, RED) for text in problem_lines(status, width, limit)]
         if status:
-            style = DIM if silence else PLAIN
+            style = DIM if outage else PLAIN
             lines.append(line(facts_line(status), width, style))
             lines.append(line(rate_line(self._feed.rates, width), width, style))
         return lines
 
     def _tabs(self, width: int) -> Strip:
-        """Return the titles of all lists, and which part of the front one is shown."""
-        chosen = CHOSEN if self._front is self._main else OPEN
+        """Return the titles of all lists, and which part of the active one is shown."""
+        main_style = SELECTED if self._active is self._main else UNFOCUSED
         segments = [
-            Segment(f" {number} {each.title} ", chosen if each is self._main else BOLD)
-            for number, each in enumerate(self._lists, 1)
+            Segment(f" {number} {top_list.title} ", main_style if top_list is self._main else BOLD)
+            for number, top_list in enumerate(self._lists, 1)
         ]
-        search = f"/{self._front.search}" if self._front.search else ""
-        place = "  ".join(filter(None, (self._front.place, search)))
+        search = f"/{self._active.search}" if self._active.search else ""
+        place = "  ".join(filter(None, (self._active.place, search)))
         return Strip([*segments, Segment(output.cut(f"  {one_line(place)}", width))])
 
-    def _table(self, shown: TopList, width: int, height: int) -> list[Strip]:
+    def _table(self, top_list: TopList, width: int, height: int) -> list[Strip]:
         """Return the column titles and the visible rows of a list, in `height` lines."""
         if self._feed.status:
-            shown.update(is_paused=self._is_paused)
-        rows = shown.rows
-        page = shown.page = max(height - 1, 1)
+            top_list.update(is_paused=self._is_paused)
+        rows = top_list.rows
+        page = top_list.page = max(height - 1, 1)
         # The number of the first line of each row: some have a second one with their notes.
         starts = [0, *accumulate(1 + bool(row.notes) for row in rows)]
         if rows:  # scroll until the row with the cursor is visible
-            shown.top = min(shown.top, starts[shown.at], max(starts[-1] - page, 0))
-            shown.top = max(shown.top, starts[shown.at + 1] - page)
-        first = bisect_right(starts, shown.top) - 1
+            cursor = top_list.cursor_index
+            top_list.top = min(top_list.top, starts[cursor], max(starts[-1] - page, 0))
+            top_list.top = max(top_list.top, starts[cursor + 1] - page)
+        first = bisect_right(starts, top_list.top) - 1
         begin = max(first - _ROWS_AROUND, 0)
-        count = len(shown.header) if width >= _WIDE else shown.narrow
+        count = len(top_list.header) if width >= _WIDE else top_list.narrow_columns
         cells = [row.cells[:count] for row in rows[begin : first + page + _ROWS_AROUND]]
-        table = output.table(shown.header[:count], cells, columns=width).split("\n")
+        table = output.table(top_list.header[:count], cells, columns=width).split("\n")
         strips = []
         visible = rows[first : first + page]
-        for at, row in enumerate(visible, first):
-            style = DIM if self._feed.silence else _MOODS[row.mood]
-            if shown is self._front and at == shown.at:
-                style += CHOSEN
-            strips.append(line(table[1 + at - begin], width, style))
+        for index, row in enumerate(visible, first):
+            style = DIM if self._feed.outage else _URGENCY_STYLES[row.urgency]
+            if top_list is self._active and index == top_list.cursor_index:
+                style += SELECTED
+            strips.append(line(table[1 + index - begin], width, style))
             if row.notes:
                 strips.append(line(f"    {escape(row.note)}", width, style))
         if not rows:
-            strips.append(line(escape(shown.why_empty()), width, DIM))
-        strips = strips[shown.top - starts[first] :][:page]
+            strips.append(line(escape(top_list.empty_message()), width, DIM))
+        strips = strips[top_list.top - starts[first] :][:page]
         strips += [Strip.blank(width)] * (page - len(strips))
-        if isinstance(shown, Keys):
-            shown.look_at([row.name for row in visible])
+        if isinstance(top_list, Keys):
+            top_list.set_visible([row.name for row in visible])
         return [line(table[0], width, BOLD), *strips]
 
     def _footer(self, width: int) -> Strip:
         """Return the position of the cursor, the order of the rows, and the main keys."""
-        front = self._front
-        place = f"{front.at + 1:,} of {len(front.rows):,}" if front.rows else ""
-        place += "" if front.is_whole else " and more"
-        if not front.is_timeline:
-            place += f"  by {front.header[front.column].lower()}"
-            place += ", reversed" if front.is_reversed else ""
+        active = self._active
+        position = f"{active.cursor_index + 1:,} of {len(active.rows):,}" if active.rows else ""
+        position += "" if active.is_complete else " and more"
+        if not active.is_timeline:
+            position += f"  by {active.header[active.column].lower()}"
+            position += ", reversed" if active.is_reversed else ""
         keys = "/ filter  s sort  p pause  Enter more  ? keys  q quit"
-        return line(f"{output.pad(place, max(width - len(keys) - 2, 0))}  {keys}", width, DIM)
+        return line(f"{output.pad(position, max(width - len(keys) - 2, 0))}  {keys}", width, DIM)
 
     # -- keys
 
-    def _show(self, shown: TopList, sought: str = "") -> None:
-        """Make this the main list, with the cursor at the row called `sought`."""
-        if shown is not self._main:
-            shown.rewind(sought)
-        self._main = self._front = shown
-        self._second = self._logs if shown is self._changes else self._changes
-        self._query(self.size.height)
+    def _show(self, top_list: TopList, cursor_name: str = "") -> None:
+        """Make this the main list, with the cursor at the row called `cursor_name`."""
+        if top_list is not self._main:
+            top_list.rewind(cursor_name)
+        self._main = self._active = top_list
+        self._second = self._logs if top_list is self._changes else self._changes
+        self._update_queries(self.size.height)
         self._canvas.draw()
 
-    def _show_keys(self, model: str, below: str = "", search: str = "", sought: str = "") -> None:
+    def _show_keys(
+        self, model: str, folder: str = "", search: str = "", cursor_name: str = ""
+    ) -> None:
         """Show other keys than before, in the same order."""
-        before = self._keys
-        self._keys = Keys(self._feed, model, below, search)
-        self._keys.column, self._keys.is_reversed = before.column, before.is_reversed
-        self._show(self._keys, sought)
+        previous = self._keys
+        self._keys = Keys(self._feed, model, folder, search)
+        self._keys.column, self._keys.is_reversed = previous.column, previous.is_reversed
+        self._show(self._keys, cursor_name)
 
     def action_show(self, number: int) -> None:
         self._show(self._lists[number - 1])
 
     def action_switch(self) -> None:
         if self.size.height >= _TALL:
-            self._front = self._second if self._front is self._main else self._main
+            self._active = self._second if self._active is self._main else self._main
             self._canvas.draw()
 
     def action_move(self, by: int, pages: int) -> None:
-        self._front.move(by, pages)
+        self._active.move(by, pages)
         self._canvas.draw()
 
     def action_sort(self) -> None:
-        self._front.column = (self._front.column + 1) % self._front.narrow
-        self._front.is_reversed = False
+        self._active.column = (self._active.column + 1) % self._active.narrow_columns
+        self._active.is_reversed = False
         self._canvas.draw()
 
-    def action_turn_round(self) -> None:
-        self._front.is_reversed = not self._front.is_reversed
+    def action_reverse(self) -> None:
+        self._active.is_reversed = not self._active.is_reversed
         self._canvas.draw()
 
     def action_pause(self) -> None:
@@ -470,7 +473,7 @@ class TopApp(App[int]):
 
     def action_search(self) -> None:
         field = self.query_one(Input)
-        field.value = self._front.search
+        field.value = self._active.search
         field.display = True
         field.focus()
 
@@ -481,47 +484,47 @@ class TopApp(App[int]):
         self.query_one(Input).display = False
         self.set_focus(None)
 
-    def action_forget_search(self) -> None:
+    def action_clear_search(self) -> None:
         self.on_input_submitted()
         self._search("")
 
     def _search(self, text: str) -> None:
-        if self._front.search == text:
+        if self._active.search == text:
             return
-        if self._front is self._keys:  # the daemon searches them
-            self._show_keys(self._keys.model, self._keys.below, text)
-        self._front.search = text
+        if self._active is self._keys:  # the daemon searches them
+            self._show_keys(self._keys.model, self._keys.folder, text)
+        self._active.search = text
         self._canvas.draw()
 
     def action_leave_folder(self) -> None:
         keys = self._keys
-        if self._main is keys and keys.below:
-            above, slash, _ = keys.below[:-1].rpartition("/")
-            self._show_keys(keys.model, above + slash, sought=keys.below)
+        if self._main is keys and keys.folder:
+            parent, slash, _ = keys.folder[:-1].rpartition("/")
+            self._show_keys(keys.model, parent + slash, cursor_name=keys.folder)
         elif self._main is keys:
             self._show(self._models, keys.model)
 
     def action_open(self) -> None:
         """Open the row with the cursor: a model, a folder, or the details of anything else."""
-        row = self._front.chosen
-        if row is not None and self._front is self._models:
+        row = self._active.selected
+        if row is not None and self._active is self._models:
             self._show_keys(row.name)
-        elif row is not None and self._front is self._keys and self._keys.is_folder(row.name):
+        elif row is not None and self._active is self._keys and self._keys.is_folder(row.name):
             self._show_keys(self._keys.model, row.name)
         else:
             self.action_details()
 
     def action_details(self) -> None:
-        if row := self._front.chosen:
-            work = self._show_details(self._front, row)
+        if row := self._active.selected:
+            work = self._show_details(self._active, row)
             self.run_worker(work, group="details", exclusive=True)
 
-    async def _show_details(self, shown: TopList, row: TopRow) -> None:
+    async def _show_details(self, top_list: TopList, row: TopRow) -> None:
         """Show all facts about a row, including what the daemon knows besides the list."""
-        cells = zip(shown.header, row.cells, strict=True)
+        cells = zip(top_list.header, row.cells, strict=True)
         facts = [*((title.lower(), cell) for title, cell in cells if cell), *row.notes]
         try:
-            facts = await shown.details(row, facts)
+            facts = await top_list.details(row, facts)
         except ScuttledError as error:
             facts.append(("now", error.message))
-        await self.push_screen(Details(shown.title, facts))
+        await self.push_screen(Details(top_list.title, facts))

@@ -1,7 +1,7 @@
 """The lists of `scuttled top`, one class each: columns, rows, requests, and details of a row.
 
-While a list is on the screen, its `keep` queries the daemon, until it is cancelled. It continues
-while the daemon is away: the last rows stay, and `Feed.silence` says why there is nothing newer.
+While a list is on the screen, its `follow` queries the daemon, until it is cancelled. It continues
+while the daemon is away: the last rows stay, and `Feed.outage` says why there is nothing newer.
 
 Terms and units are those of the commands that show the same data. Cells may contain any text of
 other users. They are escaped when they are drawn.
@@ -45,10 +45,10 @@ class Feed:
         self.status: Fields = {}
         # Updates per second: from peers, to peers, and wanted by programs on this node.
         self.rates = {name: deque([0.0], 120) for name in ("in", "out", "writers")}
-        self.news = asyncio.Event()  # set when there is something new to be seen
+        self.changed = asyncio.Event()  # set when there is something new to be seen
         self.client = Client([path], timeout_s)
         self.streams = Client([path], timeout_s)  # so that answers do not wait behind streams
-        self._why = ""  # error of the latest status request; "" if it succeeded
+        self._error = ""  # error of the latest status request; "" if it succeeded
         self._answered_s = time.monotonic()
 
     def close(self) -> None:
@@ -56,40 +56,40 @@ class Feed:
         self.streams.close()
 
     @property
-    def silence(self) -> str:
+    def outage(self) -> str:
         """How long the daemon has not answered, and why; "" if it answers."""
         silent_s = time.monotonic() - self._answered_s
-        if not self._why and silent_s < self.interval_s + _SILENT_S:
+        if not self._error and silent_s < self.interval_s + _SILENT_S:
             return ""
-        why = f": {self._why}" if self._why else ""
-        return f"no answer for {format_duration(silent_s)}{why}"
+        reason = f": {self._error}" if self._error else ""
+        return f"no answer for {format_duration(silent_s)}{reason}"
 
-    async def keep_status(self) -> None:
+    async def follow_status(self) -> None:
         """Update `status` and `rates` once per interval."""
         while True:
             try:
                 self.status = await self.client.request("status")
             except ScuttledError as error:
-                self._why = error.message
+                self._error = error.message
                 await asyncio.sleep(_RETRY_S)
                 continue
-            self._why = ""
+            self._error = ""
             self._answered_s = time.monotonic()
             flows = self.status.get("flow", ())  # older daemons have no flow control
             self.rates["in"].append(self.status["rate_in"])
             self.rates["out"].append(self.status["rate_out"])
             self.rates["writers"].append(sum(flow["wanted_per_s"] for flow in flows))
-            self.news.set()
+            self.changed.set()
             await asyncio.sleep(self.interval_s)
 
 
 class Urgency(IntEnum):
     """How urgent a row is. The most urgent rows come first."""
 
-    BAD = 0
-    DOUBTFUL = 1
-    WELL = 2
-    PAST = 3  # expelled or forgotten members, for example: nothing needs to be done
+    ERROR = 0
+    WARNING = 1
+    OK = 2
+    INACTIVE = 3  # expelled or forgotten members, for example: nothing needs to be done
 
 
 class TopRow(NamedTuple):
@@ -98,8 +98,8 @@ class TopRow(NamedTuple):
     name: str  # identifies the row while its cells change, so that the cursor can stay on it
     cells: tuple[str, ...]
     # Sort keys by number of the column. The other columns are sorted by their text.
-    ranks: Mapping[int, float] = {}
-    mood: Urgency = Urgency.WELL
+    sort_keys: Mapping[int, float] = {}
+    urgency: Urgency = Urgency.OK
     notes: tuple[tuple[str, str], ...] = ()  # reason and hint, shown in a line below the row
 
     @property
@@ -117,103 +117,103 @@ class TopList:
 
     title: str
     header: tuple[str, ...]
-    narrow: int  # number of columns that fit a terminal of 80 columns
+    narrow_columns: int  # number of columns that fit a terminal of 80 columns
     is_timeline = False  # True if rows are in order of time, the newest one last
     is_loaded = True  # False until the first rows have arrived
-    is_whole = True  # False if there are more rows than the list can have
+    is_complete = True  # False if there are more rows than the list can have
     place = ""  # which part of the state the list shows
     empty = ""  # shown if there are no rows; by default "no TITLE"
 
     def __init__(self, feed: Feed) -> None:
         self.feed = feed
-        self.trouble = ""  # error of the latest request for this list; "" if it succeeded
+        self.last_error = ""  # error of the latest request for this list; "" if it succeeded
         self.search = ""  # only rows with this text are shown
         self.column = 0  # the column that rows are sorted by
         self.is_reversed = False
         self.rows: Sequence[TopRow] = ()  # as they are shown
-        self.at = 0  # index of the row with the cursor
+        self.cursor_index = 0  # in `rows`
         self.top = 0  # index of the first visible line below the header
         self.page = 1  # number of lines below the header
-        self._all: Sequence[TopRow] = ()  # as last read; they stay while the lists are paused
+        self._unfiltered: Sequence[TopRow] = ()  # as last read; kept while the lists are paused
         # Name of the row that the cursor moves to or stays on; "" at the first row.
-        self._sought = ""
+        self._cursor_name = ""
         self._is_at_end = True
 
     def read(self) -> Iterable[TopRow]:
         """Return the current rows."""
         raise NotImplementedError
 
-    async def keep(self) -> None:
+    async def follow(self) -> None:
         """Request the data of the list repeatedly. By default, the status has all of it."""
 
     async def details(self, row: TopRow, facts: Facts) -> Facts:
-        """Return all that is known about a row. `facts` are its cells and notes.
+        """Return everything that is known about a row. `facts` are its cells and notes.
 
         Raises ScuttledError if the daemon does not answer.
         """
         return facts
 
     @asynccontextmanager
-    async def trying(self) -> AsyncIterator[None]:
-        """Store an error of the block as `trouble`. The caller tries again."""
+    async def catching_errors(self) -> AsyncIterator[None]:
+        """Store an error of the block as `last_error`. The caller tries again."""
         try:
             yield
         except ScuttledError as error:
-            self.trouble = error.message
+            self.last_error = error.message
         else:
-            self.trouble = ""
-        self.feed.news.set()
+            self.last_error = ""
+        self.feed.changed.set()
 
-    def rewind(self, sought: str = "") -> None:
-        """Start again with new rows, and the cursor at the one called `sought`, else the first."""
-        self.rows = self._all = ()
-        self.at = 0
-        self._sought = sought
+    def rewind(self, cursor_name: str = "") -> None:
+        """Drop the rows. The cursor goes to the new row called `cursor_name`, or to the first."""
+        self.rows = self._unfiltered = ()
+        self.cursor_index = 0
+        self._cursor_name = cursor_name
         self._is_at_end = True
 
     @property
-    def chosen(self) -> TopRow | None:
+    def selected(self) -> TopRow | None:
         """The row with the cursor; None if the list is empty."""
-        return self.rows[self.at] if self.rows else None
+        return self.rows[self.cursor_index] if self.rows else None
 
     def move(self, by: int, pages: int) -> None:
         """Move the cursor by a number of rows and of pages."""
-        goal = self.at + by + pages * max(self.page - 1, 1)
-        self.at = max(min(goal, len(self.rows) - 1), 0)
-        self._sought = self.rows[self.at].name if self.at else ""
-        self._is_at_end = self.at == len(self.rows) - 1
+        target = self.cursor_index + by + pages * max(self.page - 1, 1)
+        self.cursor_index = max(min(target, len(self.rows) - 1), 0)
+        self._cursor_name = self.rows[self.cursor_index].name if self.cursor_index else ""
+        self._is_at_end = self.cursor_index == len(self.rows) - 1
 
     def update(self, *, is_paused: bool = False) -> None:
         """Read the rows, unless the list is paused, and arrange them."""
-        if not (is_paused and self._all):
-            self._all = [*self.read()]
-        found = [row for row in self._all if self.matches(row)]
+        if not (is_paused and self._unfiltered):
+            self._unfiltered = [*self.read()]
+        rows = [row for row in self._unfiltered if self.matches(row)]
         if not self.is_timeline:
-            at = self.column
-            found.sort(
-                key=lambda row: row.ranks.get(at, row.cells[at].casefold()),
+            column = self.column
+            rows.sort(
+                key=lambda row: row.sort_keys.get(column, row.cells[column].casefold()),
                 reverse=self.is_reversed,
             )
-            found.sort(key=lambda row: row.mood)
-        self.rows = found
+            rows.sort(key=lambda row: row.urgency)
+        self.rows = rows
         if self.is_timeline and self._is_at_end:
-            self.at = len(found)
+            self.cursor_index = len(rows)
         else:
-            places = {row.name: at for at, row in enumerate(found)}
-            self.at = places.get(self._sought, self.at)
-        self.at = max(min(self.at, len(found) - 1), 0)
-        if self.is_loaded:  # otherwise the row that is sought may still come
-            self._sought = found[self.at].name if self.at else ""
+            indexes = {row.name: index for index, row in enumerate(rows)}
+            self.cursor_index = indexes.get(self._cursor_name, self.cursor_index)
+        self.cursor_index = max(min(self.cursor_index, len(rows) - 1), 0)
+        if self.is_loaded:  # otherwise the wanted row may still arrive
+            self._cursor_name = rows[self.cursor_index].name if self.cursor_index else ""
 
     def matches(self, row: TopRow) -> bool:
         """Return True if a cell or note of the row contains the text of `search`, in any case."""
         wanted = self.search.casefold()
         return not wanted or any(wanted in cell.casefold() for cell in (*row.cells, row.note))
 
-    def why_empty(self) -> str:
+    def empty_message(self) -> str:
         """Return what to show in place of rows if there are none."""
-        if self.trouble:
-            return self.trouble
+        if self.last_error:
+            return self.last_error
         if not (self.feed.status and self.is_loaded):
             return "loading …"
         if self.search:
@@ -223,18 +223,18 @@ class TopList:
 
 # --- the cluster ---
 
-_PEER_MOODS = {
-    **dict.fromkeys(("down", "refused", "npm-down"), Urgency.BAD),
-    **dict.fromkeys(("silent", "away", "stopped", "never"), Urgency.DOUBTFUL),
-    **dict.fromkeys(("connecting", "npm-gone"), Urgency.DOUBTFUL),
-    **dict.fromkeys(("invited", "forgotten", "expelled"), Urgency.PAST),
+_PEER_URGENCY = {
+    **dict.fromkeys(("down", "refused", "npm-down"), Urgency.ERROR),
+    **dict.fromkeys(("silent", "away", "stopped", "never"), Urgency.WARNING),
+    **dict.fromkeys(("connecting", "npm-gone"), Urgency.WARNING),
+    **dict.fromkeys(("invited", "forgotten", "expelled"), Urgency.INACTIVE),
 }
 _LATE_MS = 3000  # age of unacknowledged updates; the daemon reports a problem only much later
 
 # The daemon asks unlinked members for their state by gossip, which costs every node on the way. So
-# the pause between requests grows by the first number for each of them, up to the second.
-_UNLINKED_S = 0.1
-_MEMBERS_S = 30.0
+# the pause between requests grows with their number.
+_PAUSE_PER_UNLINKED_S = 0.1
+_MEMBERS_PAUSE_S_MAX = 30.0
 
 
 class Members(TopList):
@@ -242,36 +242,39 @@ class Members(TopList):
 
     title = "members"
     header = ("NAME", "STATE", "RTT", "LAG", "SEEN", "ADDRESS", "VERSION", "NODE")
-    narrow = 6
+    narrow_columns = 6
     members: Sequence[Fields] = ()
 
-    async def keep(self) -> None:
+    async def follow(self) -> None:
         while True:
-            async with self.trying():
+            async with self.catching_errors():
                 self.members = (await self.feed.client.request("members"))["members"]
             unlinked = sum(member["state"] == "seen" for member in self.members)
-            await asyncio.sleep(max(self.feed.interval_s, min(unlinked * _UNLINKED_S, _MEMBERS_S)))
+            pause_s = min(unlinked * _PAUSE_PER_UNLINKED_S, _MEMBERS_PAUSE_S_MAX)
+            await asyncio.sleep(max(self.feed.interval_s, pause_s))
 
     def read(self) -> Iterable[TopRow]:
-        status = self.feed.status
-        problems = {each["about"]: each for each in status.get("diagnoses", ()) if each["about"]}
-        found = self._with_links()
-        bearers = Counter(member["name"] for member in found if member["name"])
-        for member in found:
+        diagnoses = self.feed.status.get("diagnoses", ())
+        problems = {problem["about"]: problem for problem in diagnoses if problem["about"]}
+        members = self._with_links()
+        name_counts = Counter(member["name"] for member in members if member["name"])
+        for member in members:
             name, node, address, state = (member[k] for k in ("name", "node", "address", "state"))
             is_mute = state == "seen" and member.get("lag") is None  # did not answer by gossip
             is_late = (member.get("lag_ms") or 0) >= _LATE_MS
-            mood = _PEER_MOODS.get(state, Urgency.DOUBTFUL if is_mute or is_late else Urgency.WELL)
+            default = Urgency.WARNING if is_mute or is_late else Urgency.OK
+            urgency = _PEER_URGENCY.get(state, default)
             notes = notes_of(member)
             problem = problems.get(name) or problems.get(address)
-            if problem is not None and mood != Urgency.PAST:
-                mood = Urgency.BAD
+            if problem is not None and urgency != Urgency.INACTIVE:
+                urgency = Urgency.ERROR
                 notes = notes or notes_of({"reason": problem["words"], "hint": problem["hint"]})
             rtt_ms = member.get("rtt_ms")
+            is_ambiguous = name_counts[name] > 1
             yield TopRow(
                 name=node or f"{name} {address}",
                 cells=(
-                    f"{name} ({node[:ID_CHARS]})" if node and bearers[name] > 1 else name or "-",
+                    f"{name} ({node[:ID_CHARS]})" if node and is_ambiguous else name or "-",
                     state,
                     rtt_cell(member),
                     lag_cell(member),
@@ -280,12 +283,12 @@ class Members(TopList):
                     member["version"] or "-",
                     node or "-",
                 ),
-                ranks={
+                sort_keys={
                     2: inf if rtt_ms is None else rtt_ms,
                     3: -(member.get("lag") or 0),
                     4: -(member.get("seen_ms") or 0),
                 },
-                mood=mood,
+                urgency=urgency,
                 notes=tuple(notes),
             )
 
@@ -299,7 +302,7 @@ class Members(TopList):
             link["node"] or link["address"] or link["name"]: link
             for link in self.feed.status["links"]
         }
-        found = []
+        merged = []
         for member in self.members:
             state = member["state"]
             link = links.pop(member["node"], None) or links.pop(member["address"] or None, None)
@@ -309,8 +312,8 @@ class Members(TopList):
                 newer = {name: value for name, value in link.items() if value not in (None, "")}
                 if link["state"] not in ("up", "self") and state != "up":
                     newer["state"] = state  # "silent", or linked with others, says more
-            found.append({**member, **newer})
-        return [*found, *links.values()]
+            merged.append({**member, **newer})
+        return [*merged, *links.values()]
 
     async def details(self, row: TopRow, facts: Facts) -> Facts:
         """Add what only `members` reports: missing updates by model, life and key."""
@@ -319,9 +322,9 @@ class Members(TopList):
                 facts += [
                     (f"behind in {name}", f"{lag:,}") for name, lag in member["behind"].items()
                 ]
-                about = {"life": str(member["life"]), "invited by": member.get("invited_by")}
-                about["key"] = member.get("key")
-                facts += [(label, text) for label, text in about.items() if text]
+                extra = {"life": str(member["life"]), "invited by": member.get("invited_by")}
+                extra["key"] = member.get("key")
+                facts += [(label, text) for label, text in extra.items() if text]
         return facts
 
 
@@ -330,7 +333,7 @@ class Flow(TopList):
 
     title = "flow"
     header = ("TYPE", "WANTED", "ALLOWED", "ALL NODES", "HELD BACK", "WHY")
-    narrow = 6
+    narrow_columns = 6
 
     def read(self) -> Iterable[TopRow]:
         for flow in self.feed.status.get("flow", ()):
@@ -344,8 +347,8 @@ class Flow(TopList):
                 f"{held:,}" if flow["enforced"] else "not enforced",
                 flow["why"] or "-",
             )
-            ranks = {1: -wanted, 2: inf if allowed is None else allowed, 3: -total, 4: -held}
-            yield TopRow(flow["type"], cells, ranks, Urgency.DOUBTFUL if held else Urgency.WELL)
+            sort_keys = {1: -wanted, 2: inf if allowed is None else allowed, 3: -total, 4: -held}
+            yield TopRow(flow["type"], cells, sort_keys, Urgency.WARNING if held else Urgency.OK)
 
 
 # --- models and keys ---
@@ -354,7 +357,7 @@ class Flow(TopList):
 class Models(TopList):
     title = "models"
     header = ("NAME", "TYPE", "KEYS", "TOMBSTONES", "SIZE")
-    narrow = 5
+    narrow_columns = 5
 
     def read(self) -> Iterable[TopRow]:
         for model in self.feed.status["models"]:
@@ -364,8 +367,8 @@ class Models(TopList):
             yield TopRow(name, cells, {2: -keys, 3: -tombstones, 4: -size})
 
     async def details(self, row: TopRow, facts: Facts) -> Facts:
-        found = await self.feed.client.request("model_info", model=row.name)
-        return [(name, str(value)) for name, value in info_facts(found, for_people=True)]
+        info = await self.feed.client.request("model_info", model=row.name)
+        return [(name, str(value)) for name, value in info_facts(info, for_people=True)]
 
 
 NAMES_MAX = 2000  # names that are shown of one level of keys
@@ -373,12 +376,11 @@ _VALUE_BYTES_KEPT = 4096  # of a value in a list; the details request the whole 
 _CELL_BYTES = 1000  # most bytes of a value in a cell; no terminal is wider
 _HEX_BYTES = 16  # bytes in a line of hexadecimal
 
-# Counting many keys and reading large values is work for the daemon. So the next count, or the next
-# reading of the visible values, waits for this many times as long as the last one took, up to the
-# maximum for each.
-_LEISURE = 20
-_COUNTED_S = 60.0
-_READ_S = 5.0
+# Counting many keys and reading large values is work for the daemon. So the pause before the next
+# count, or the next read of the visible values, is a multiple of the time that the last one took.
+_PAUSE_FACTOR = 20
+_COUNT_PAUSE_S_MAX = 60.0
+_READ_PAUSE_S_MAX = 5.0
 
 
 class Keys(TopList):
@@ -390,16 +392,16 @@ class Keys(TopList):
 
     title = "keys"
     header = ("KEY", "VALUE", "REV", "NODE", "TTL", "AGE")
-    narrow = 5
+    narrow_columns = 5
     is_loaded = False
 
-    def __init__(self, feed: Feed, model: str, below: str = "", search: str = "") -> None:
-        """Show the keys of `model` that begin with `below`, which is "" or ends in a slash."""
+    def __init__(self, feed: Feed, model: str, folder: str = "", search: str = "") -> None:
+        """Show the keys of `model` that begin with `folder`, which is "" or ends in a slash."""
         super().__init__(feed)
         self.model = model
-        self.below = below
+        self.folder = folder
         self.search = search
-        self.place = f"{model} {below}"
+        self.place = f"{model} {folder}"
         self.names: dict[str, int] = {}  # names with the number of keys in each
         self.values: dict[str, Fields] = {}  # values of keys that are or were visible
         self._visible: list[str] = []  # the visible keys
@@ -407,9 +409,9 @@ class Keys(TopList):
 
     def is_folder(self, name: str) -> bool:
         """Return True if `name` is not a key, but stands for all keys with that prefix."""
-        return name.endswith("/") and name != self.below
+        return name.endswith("/") and name != self.folder
 
-    def look_at(self, names: Sequence[str]) -> None:
+    def set_visible(self, names: Sequence[str]) -> None:
         """Set the visible names. The values of the keys among them are then read."""
         self._visible = [name for name in names if not self.is_folder(name)]
         if not self.values.keys() >= set(self._visible):
@@ -420,10 +422,10 @@ class Keys(TopList):
 
         With `search`, only keys match that contain it anywhere after the prefix. It may be a glob.
         """
-        prefix = f"{escaped(self.below[:-1])}/" if self.below else ""
+        prefix = f"{escaped(self.folder[:-1])}/" if self.folder else ""
         if not self.search:
             return prefix, 1
-        return f"{prefix}*{self.search}*", self.below.count("/") + 1
+        return f"{prefix}*{self.search}*", self.folder.count("/") + 1
 
     def matches(self, row: TopRow) -> bool:
         return True  # the daemon has searched already
@@ -431,42 +433,42 @@ class Keys(TopList):
     def read(self) -> Iterable[TopRow]:
         now_ms = int(time.time() * 1000)
         for name, count in self.names.items():
-            short = name.removeprefix(self.below) or name  # a key may be called like its folder
-            held = self.values.get(name)
-            if held is None or self.is_folder(name):
-                message = counted(count) if self.is_folder(name) else "…"
-                yield TopRow(name, (short, message, "", "", "", ""), {2: 0, 4: inf, 5: inf})
+            short = name.removeprefix(self.folder) or name  # a key may be called like its folder
+            entry = self.values.get(name)
+            if entry is None or self.is_folder(name):
+                placeholder = counted(count) if self.is_folder(name) else "…"
+                yield TopRow(name, (short, placeholder, "", "", "", ""), {2: 0, 4: inf, 5: inf})
                 continue
-            node, ms = revision(held["rev"])
-            left_s = max(held["expires_ms"] - now_ms, 0) / 1000 if held["expires_ms"] else inf
+            node, ms = revision(entry["rev"])
+            left_s = max(entry["expires_ms"] - now_ms, 0) / 1000 if entry["expires_ms"] else inf
             age_s = max(now_ms - ms, 0) / 1000
             cells = (
                 short,
-                one_line_value(held["kind"], held["value"]),
-                short_revision(held["rev"]),
-                held["name"] or node,
-                format_duration(left_s) if held["expires_ms"] else "-",
+                one_line_value(entry["kind"], entry["value"]),
+                short_revision(entry["rev"]),
+                entry["name"] or node,
+                format_duration(left_s) if entry["expires_ms"] else "-",
                 format_duration(age_s),
             )
             yield TopRow(name, cells, {2: -ms, 4: left_s, 5: age_s})
 
-    async def keep(self) -> None:
+    async def follow(self) -> None:
         """Update the names, and more often the values of visible keys."""
         while True:
-            due_s = time.monotonic() + await self._at_leisure(self._count(), _COUNTED_S)
+            due_s = time.monotonic() + await self._run_paced(self._count(), _COUNT_PAUSE_S_MAX)
             while time.monotonic() < due_s:
-                pause_s = await self._at_leisure(self._read_values(), _READ_S)
+                pause_s = await self._run_paced(self._read_values(), _READ_PAUSE_S_MAX)
                 self._has_unread.clear()
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._has_unread.wait(), pause_s)
 
-    async def _at_leisure(self, work: Awaitable[None], most_s: float) -> float:
+    async def _run_paced(self, work: Awaitable[None], max_s: float) -> float:
         """Await `work`, and return how long to wait before it is repeated, in seconds."""
         began_s = time.monotonic()
-        async with self.trying():
+        async with self.catching_errors():
             await work
             took_s = time.monotonic() - began_s
-            return max(self.feed.interval_s, min(_LEISURE * took_s, most_s))
+            return max(self.feed.interval_s, min(_PAUSE_FACTOR * took_s, max_s))
         return _RETRY_S
 
     async def _count(self) -> None:
@@ -480,22 +482,22 @@ class Keys(TopList):
             async for rows in stream:
                 for row in map(CountRow.of, rows):
                     names[row.name] = names.get(row.name, 0) + row.keys
-                self.feed.news.set()
+                self.feed.changed.set()
                 if len(names) > NAMES_MAX:
                     break
         shown = sorted(names)[:NAMES_MAX]
-        self.is_whole = len(shown) == len(names)
+        self.is_complete = len(shown) == len(names)
         self.names = {name: names[name] for name in shown}
         self.is_loaded = True
 
     async def _read_values(self) -> None:
         for name in self._visible:
             try:
-                held = await self.feed.client.request("get", model=self.model, key=name)
+                entry = await self.feed.client.request("get", model=self.model, key=name)
             except Refused:  # the key was deleted, and disappears with the next count
                 self.values.pop(name, None)
             else:
-                self.values[name] = {**held, "value": held["value"][:_VALUE_BYTES_KEPT]}
+                self.values[name] = {**entry, "value": entry["value"][:_VALUE_BYTES_KEPT]}
 
     async def details(self, row: TopRow, facts: Facts) -> Facts:
         if self.is_folder(row.name):
@@ -505,19 +507,19 @@ class Keys(TopList):
 
 async def facts_of_key(feed: Feed, model: str, key: str) -> Facts:
     """Return what the daemon knows about a key now, with its whole value."""
-    held = await feed.client.request("get", model=model, key=key)
-    facts = key_facts(key, held)
+    entry = await feed.client.request("get", model=model, key=key)
+    facts = key_facts(key, entry)
     del facts["value"]  # may be long, so it comes last
-    return [*facts.items(), ("value", _whole_value(held["kind"], held["value"]))]
+    return [*facts.items(), ("value", _full_value(entry["kind"], entry["value"]))]
 
 
 def one_line_value(kind: str, value: bytes) -> str:
     """Return text and JSON unchanged and bytes as hexadecimal, cut to what a terminal can show."""
-    shown = value[:_CELL_BYTES]
-    return shown.hex(" ") if kind == "bytes" else shown.decode("utf-8", "surrogateescape")
+    start = value[:_CELL_BYTES]
+    return start.hex(" ") if kind == "bytes" else start.decode("utf-8", "surrogateescape")
 
 
-def _whole_value(kind: str, value: bytes) -> str:
+def _full_value(kind: str, value: bytes) -> str:
     """Return text unchanged, JSON with indentation, and bytes as lines of hexadecimal."""
     if kind == "bytes":
         starts = range(0, len(value), _HEX_BYTES)
@@ -536,7 +538,7 @@ class Timeline(TopList):
 
     is_timeline = True
     operation: str
-    first = ""  # cursor to begin after; "" begins with new rows
+    start_cursor = ""  # cursor to begin after; "" begins with new rows
 
     def __init__(self, feed: Feed) -> None:
         super().__init__(feed)
@@ -545,19 +547,20 @@ class Timeline(TopList):
     def read(self) -> Iterable[TopRow]:
         return self.latest
 
-    async def keep(self) -> None:
-        cursor = self.first
+    async def follow(self) -> None:
+        cursor = self.start_cursor
         while True:
-            async with self.trying():
+            async with self.catching_errors():
                 stream = self.feed.streams.stream(self.operation, live=True, after=cursor)
                 with closing(stream):
                     async for rows in stream:
-                        self.feed.news.set()
-                        if not all(cursor := self.take(row) for row in rows):
+                        self.feed.changed.set()
+                        # Stops at the first row without a cursor, and begins a new stream.
+                        if not all(cursor := self.add_row(row) for row in rows):
                             break
             await asyncio.sleep(_RETRY_S)
 
-    def take(self, fields: Sequence[Any]) -> str:
+    def add_row(self, fields: Sequence[Any]) -> str:
         """Add a row. Returns its cursor, or "" if the stream has to begin again."""
         raise NotImplementedError
 
@@ -567,24 +570,25 @@ class Changes(Timeline):
 
     title = "changes"
     header = ("TIME", "OP", "KEY", "VALUE", "NODE", "MODEL")
-    narrow = 6
+    narrow_columns = 6
     empty = "no changes since this list was opened"
     operation = "watch"
 
-    def take(self, fields: Sequence[Any]) -> str:
+    def add_row(self, fields: Sequence[Any]) -> str:
         row = ChangeRow.of(fields)
         if row.rev:
             node, _ = revision(row.rev)
             value = one_line_value(row.kind or "", row.value or b"")
             when = clock_time(row.time_ms or 0)
             cells = (when, row.op, row.key, value, row.name or node, row.model)
-            shown = TopRow(row.cursor, cells)
+            top_row = TopRow(row.cursor, cells)
         else:  # the list was interrupted here, and the value says why
             now = clock_time(int(time.time() * 1000))
-            why = (row.value or b"").decode("utf-8", "replace")
-            shown = TopRow(row.cursor, (now, row.op, "", why, "", ""), mood=Urgency.PAST)
-        if self.matches(shown):  # a flood of others would push out those that are searched
-            self.latest.append(shown)
+            reason = (row.value or b"").decode("utf-8", "replace")
+            cells = (now, row.op, "", reason, "", "")
+            top_row = TopRow(row.cursor, cells, urgency=Urgency.INACTIVE)
+        if self.matches(top_row):  # otherwise a flood of other rows would push the matches out
+            self.latest.append(top_row)
         # After a reset, the whole state would follow, which is not a change.
         return "" if row.op == "reset" else row.cursor
 
@@ -596,7 +600,7 @@ class Changes(Timeline):
         return [*facts, ("", ""), ("now", ""), *await facts_of_key(self.feed, model, key)]
 
 
-_LOG_MOODS = {"error": Urgency.BAD, "warning": Urgency.DOUBTFUL, "debug": Urgency.PAST}
+_LOG_URGENCY = {"error": Urgency.ERROR, "warning": Urgency.WARNING, "debug": Urgency.INACTIVE}
 
 
 class Logs(Timeline):
@@ -604,19 +608,19 @@ class Logs(Timeline):
 
     title = "logs"
     header = ("TIME", "LEVEL", "MESSAGE")
-    narrow = 3
+    narrow_columns = 3
     empty = "nothing was logged"
     operation = "log_follow"
-    first = ".0"  # the oldest line that the daemon has kept
+    start_cursor = ".0"  # the oldest line that the daemon has kept
 
-    async def keep(self) -> None:
+    async def follow(self) -> None:
         self.latest.clear()
-        await super().keep()
+        await super().follow()
 
-    def take(self, fields: Sequence[Any]) -> str:
+    def add_row(self, fields: Sequence[Any]) -> str:
         row = LogRow.of(fields)
         missed = f"({row.missed:,} lines missed before this) " if row.missed else ""
         cells = (clock_time(row.time_ms), row.level, f"{missed}{row.message}")
-        mood = _LOG_MOODS.get(row.level, Urgency.WELL)
-        self.latest.append(TopRow(row.cursor, cells, mood=mood))
+        urgency = _LOG_URGENCY.get(row.level, Urgency.OK)
+        self.latest.append(TopRow(row.cursor, cells, urgency=urgency))
         return row.cursor

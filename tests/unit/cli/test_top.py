@@ -56,10 +56,10 @@ def test_rows_with_problems_come_first_in_any_order():
     notes = [row.note for row in shown.rows[:2]]
     assert notes == ["why: its clock  hint: NTP", "why: not invited"]
     assert shown.rows[2].cells[3] == "9 (5s)"
-    assert shown.rows[-1].mood == Urgency.PAST
+    assert shown.rows[-1].urgency == Urgency.INACTIVE
     shown.column, shown.is_reversed = 2, True
     shown.update()
-    assert [row.mood for row in shown.rows] == sorted(row.mood for row in shown.rows)
+    assert [row.urgency for row in shown.rows] == sorted(row.urgency for row in shown.rows)
     shown.search = "NTP"
     shown.update()
     assert [row.cells[0] for row in shown.rows] == ["e"]
