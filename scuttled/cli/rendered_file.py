@@ -37,18 +37,18 @@ from scuttled.units import format_duration
 from scuttled.whole_file import keep_rights, put_in_place, replacing, sync_folder
 
 NEW_FILE_MODE = 0o644  # readable for programs that run as other users
-_PLACE = "{}"  # stands for the path of the new file in a check
-_NONE = "there was no file"  # target of a symbolic link that marks a missing old file
+_PLACEHOLDER = "{}"  # stands for the path of the new file in a check
+_NO_OLD_FILE = "there was no file"  # target of a symbolic link that marks a missing old file
 _LOCK_POLL_S = 0.1
 _LOCK_S = 300.0  # longest wait for other processes that render into the same folder
-_OUTPUT_BYTES_MAX = 8192  # of the output of a failed check, its end is shown
+_OUTPUT_BYTES_MAX = 8192  # how much is shown of the end of a failed check's output
 
 
 @dataclass
 class RenderedFile:
     """The file at `path`, and the commands that must succeed with it.
 
-    Symbolic links are followed, and stay.
+    Symbolic links are followed, not replaced.
     """
 
     path: str
@@ -61,7 +61,7 @@ class RenderedFile:
     argv: Sequence[str] = ()  # the command to run with the new file; () is none
     keeps_backup: bool = False
     command_s: float = 30.0  # time limit for each run of a command
-    _ours: bytes | None = None  # the content that this process wrote last
+    _last_written: bytes | None = None  # the content that this process wrote last
 
     def __post_init__(self) -> None:
         self.path = os.path.abspath(self.path)
@@ -85,104 +85,106 @@ class RenderedFile:
         Stopped if a signal came. The old file is then in place.
         """
         path = os.path.realpath(self.path)
-        with writing(path), self._alone_in(os.path.dirname(path)):
-            attempt = _Attempt(path)
+        with writing(path), self._lock_folder(os.path.dirname(path)):
+            replacement = _Replacement(path)
             run_command = partial(self._run, path, self.argv, shlex.join(self.argv))
-            if attempt.take_back():
+            if replacement.roll_back():
                 message = (
                     "restored the old file, since the last run was interrupted during its check"
                 )
                 self.settings.say(f"scuttled: {path}: {message}")
             old = self.read()
             if old == data and self._has_rights(path):
-                self._ours = data
+                self._last_written = data
                 return False
             try:
-                self._replace(attempt, data)
+                self._replace(replacement, data)
                 failure = run_command()
             except BaseException:
-                attempt.take_back()
+                replacement.roll_back()
                 raise
             if failure:
-                attempt.take_back()
+                replacement.roll_back()
                 # A service that did not start with the new file should run again with the old one.
                 if old is not None:
-                    again = "also fails" if run_command() else "succeeds"
-                    failure += f"; it {again} with the old file, which was restored"
+                    outcome = "also fails" if run_command() else "succeeds"
+                    failure += f"; it {outcome} with the old file, which was restored"
                 raise DataError(f"{self.path} was not changed: {failure}")
-            was_edited = self._ours is not None and old not in (None, self._ours)
-            backup = attempt.accept(keeps_backup=was_edited or self.keeps_backup)
+            was_edited = self._last_written is not None and old not in (None, self._last_written)
+            backup = replacement.accept(keeps_backup=was_edited or self.keeps_backup)
             if was_edited:
                 message = f"was edited by someone else; that version is in {backup}"
                 self.settings.say(f"scuttled: {path} {message}")
-            self._ours = data
+            self._last_written = data
             return True
 
     @contextmanager
-    def _alone_in(self, folder: str) -> Iterator[None]:
-        """Lock the folder, so that a check of all its files does not see the new one of another."""
+    def _lock_folder(self, folder: str) -> Iterator[None]:
+        """Lock the folder, so that a check of all its files sees no new file of another process."""
         from scuttled.storage.directory import FILE as DATABASE  # slow, and --help does not need it
 
-        handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            until = time.monotonic() + _LOCK_S
+            deadline = time.monotonic() + _LOCK_S
             # A daemon locks its state directory while it runs, and must find it unlocked.
             while not os.path.exists(os.path.join(folder, DATABASE)):
                 try:
-                    fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     break
                 except BlockingIOError:
-                    if time.monotonic() > until:
-                        held = f"another program has locked {folder} for {format_duration(_LOCK_S)}"
-                        raise CantCreate(
-                            f"cannot write {self.path}: {held}", hint="lslocks"
-                        ) from None
+                    if time.monotonic() > deadline:
+                        waited = format_duration(_LOCK_S)
+                        reason = f"another program has locked {folder} for {waited}"
+                        message = f"cannot write {self.path}: {reason}"
+                        raise CantCreate(message, hint="lslocks") from None
                     self.signals.wait_for(None, time.monotonic() + _LOCK_POLL_S)
                 except OSError:  # the file system has no locks, so we go on without one
                     break
             yield
         finally:
-            os.close(handle)
+            os.close(descriptor)
 
     def _has_rights(self, path: str) -> bool:
         """Return True if the file has the mode and owner that were asked for."""
-        found = os.stat(path)
+        status = os.stat(path)
         return (
-            self.mode in (None, stat.S_IMODE(found.st_mode))
-            and self.uid in (-1, found.st_uid)
-            and self.gid in (-1, found.st_gid)
+            self.mode in (None, stat.S_IMODE(status.st_mode))
+            and self.uid in (-1, status.st_uid)
+            and self.gid in (-1, status.st_gid)
         )
 
-    def _replace(self, attempt: "_Attempt", data: bytes) -> None:
+    def _replace(self, replacement: "_Replacement", data: bytes) -> None:
         """Write and check the new file in place of the old one. `put` undoes it after an error."""
-        with replacing(attempt.path, attempt.new, mode=0o600) as file:
+        with replacing(replacement.path, replacement.new, mode=0o600) as file:
             file.write(data)
             file.flush()
-            if not attempt.is_overwritten:
-                self._adopt(attempt.path, attempt.new)
-            if _PLACE in self.check:
-                self._run_check(attempt, attempt.new)
-            attempt.keep_old()  # the last step before the new file takes its place
-        if not self._has_rights(attempt.path):  # an overwritten file has kept its own
-            self._adopt(attempt.path, attempt.path)
-        sync_folder(os.path.dirname(attempt.path))
-        if self.check and _PLACE not in self.check:  # it checks the whole configuration
-            self._run_check(attempt, attempt.path)
+            if not replacement.is_overwritten:
+                self._set_rights(replacement.path, replacement.new)
+            if _PLACEHOLDER in self.check:
+                self._run_check(replacement, replacement.new)
+            replacement.keep_old()  # the last step before the new file takes its place
+        if not self._has_rights(replacement.path):  # an overwritten file has kept its own
+            self._set_rights(replacement.path, replacement.path)
+        sync_folder(os.path.dirname(replacement.path))
+        if self.check and _PLACEHOLDER not in self.check:  # it checks the whole configuration
+            self._run_check(replacement, replacement.path)
 
-    def _adopt(self, path: str, new: str) -> None:
+    def _set_rights(self, path: str, new: str) -> None:
         """Give the new file the rights of the old one, except for those that were asked for."""
-        made = os.stat(new)
+        created = os.stat(new)
         old = os.stat(path) if os.path.exists(path) else None
-        like = old or made
-        uid = like.st_uid if self.uid == -1 else self.uid
-        gid = like.st_gid if self.gid == -1 else self.gid
-        if (uid, gid) != (made.st_uid, made.st_gid):  # a service may be forbidden to call chown
+        reference = old or created
+        uid = reference.st_uid if self.uid == -1 else self.uid
+        gid = reference.st_gid if self.gid == -1 else self.gid
+        # Call chown only if needed, since a service may be forbidden to.
+        if (uid, gid) != (created.st_uid, created.st_gid):
             try:
                 os.chown(new, uid, gid)
             except PermissionError:
+                owner = _format_owner(uid, gid)
                 raise CantCreate(
-                    f"cannot write {path}: only root may change its owner to {_names(uid, gid)}",
-                    hint=f"--owner {_names(made.st_uid, made.st_gid)}",
+                    f"cannot write {path}: only root may change its owner to {owner}",
+                    hint=f"--owner {_format_owner(created.st_uid, created.st_gid)}",
                 ) from None
         if old is not None:
             shutil.copystat(path, new)  # includes access control lists and labels
@@ -192,31 +194,29 @@ class RenderedFile:
 
     # --- commands ---
 
-    def _run_check(self, attempt: "_Attempt", path: str) -> None:
+    def _run_check(self, replacement: "_Replacement", path: str) -> None:
         """Run the check on a file. If it fails, show its output, and raise DataError."""
-        command = ["/bin/sh", "-c", self.check.replace(_PLACE, shlex.quote(path))]
-        with TemporaryFile(dir=attempt.folder) as said:  # a folder that is surely writable
-            failure = self._run(path, command, f"the check {self.check!r}", said)
+        command = ["/bin/sh", "-c", self.check.replace(_PLACEHOLDER, shlex.quote(path))]
+        with TemporaryFile(dir=replacement.folder) as log:  # a folder that is surely writable
+            failure = self._run(path, command, f"the check {self.check!r}", log)
             if failure:
-                size = said.seek(0, os.SEEK_END)
-                said.seek(max(0, size - _OUTPUT_BYTES_MAX))
-                for line in said.read().decode("utf-8", "replace").splitlines():
+                size = log.seek(0, os.SEEK_END)
+                log.seek(max(0, size - _OUTPUT_BYTES_MAX))
+                for line in log.read().decode("utf-8", "replace").splitlines():
                     output.say(f"  {line}")
                 raise DataError(f"{self.path} was not changed: {failure}")
 
-    def _run(self, path: str, argv: Sequence[str], name: str, said: IO[bytes] | None = None) -> str:
+    def _run(self, path: str, argv: Sequence[str], name: str, log: IO[bytes] | None = None) -> str:
         """Run a program, if `argv` has one. Returns why it failed, or "". Messages call it `name`.
 
-        It inherits stdout and stderr, or writes both to `said`. Raises Stopped if it failed after a
+        It inherits stdout and stderr, or writes both to `log`. Raises Stopped if it failed after a
         signal to this process.
         """
         if not argv:
             return ""
         environ = {"SCUTTLED_FILE": path}
         try:
-            code = self.signals.run_command(
-                argv, b"", environ, output=said, within_s=self.command_s
-            )
+            code = self.signals.run_command(argv, b"", environ, output=log, within_s=self.command_s)
         except TimedOut:
             return f"{name} was stopped after its time limit of {format_duration(self.command_s)}"
         except UsageError as error:
@@ -227,7 +227,7 @@ class RenderedFile:
         return f"{name} exited with {code}"
 
 
-class _Attempt:
+class _Replacement:
     """One attempt to replace a file. The next run can undo it if this one is killed."""
 
     def __init__(self, path: str) -> None:
@@ -237,7 +237,7 @@ class _Attempt:
         self.is_overwritten = _is_mount(path)
         if os.access(path, os.W_OK) and not os.access(self.folder, os.W_OK):
             self.is_overwritten = True
-            self.folder, name = _own_folder(), quote(path, safe="")
+            self.folder, name = _private_folder(), quote(path, safe="")
         self.new = os.path.join(self.folder, f".{name}.scuttled-new")
         self._old = os.path.join(self.folder, f".{name}.scuttled-old")
         self._backup = os.path.join(self.folder, f"{name}.bak")
@@ -247,13 +247,13 @@ class _Attempt:
         try:
             os.link(self.path, self._old)
         except FileNotFoundError:
-            os.symlink(_NONE, self._old)
+            os.symlink(_NO_OLD_FILE, self._old)
         except OSError:  # it is a mount, or the file system has no hard links
             with replacing(self._old, f"{self._old}-copy") as copy, open(self.path, "rb") as old:
                 shutil.copyfileobj(old, copy)
                 keep_rights(self.path, copy.fileno())
 
-    def take_back(self) -> bool:
+    def roll_back(self) -> bool:
         """Restore the old file. Returns False if there is nothing to undo."""
         if not os.path.lexists(self._old):
             return False
@@ -280,30 +280,30 @@ def _is_mount(path: str) -> bool:
 
     (os.path.ismount misses bind mounts from the same file system.)
     """
-    place = path.replace("\\", r"\134").replace(" ", r"\040")
+    escaped = path.replace("\\", r"\134").replace(" ", r"\040")
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as mounts:
-            return any(line.split(" ", 5)[4] == place for line in mounts)
+            return any(line.split(" ", 5)[4] == escaped for line in mounts)
     except OSError:
         return False
 
 
-def _own_folder() -> str:
+def _private_folder() -> str:
     """Return a folder for this user alone, which even a container with a read-only root has.
 
     Raises CantCreate if it exists and is accessible to other users.
     """
-    top = "/dev/shm" if os.access("/dev/shm", os.W_OK) else gettempdir()  # noqa: S108
-    folder = os.path.join(top, f"scuttled-{os.geteuid()}")
+    parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else gettempdir()  # noqa: S108
+    folder = os.path.join(parent, f"scuttled-{os.geteuid()}")
     with suppress(FileExistsError):
         os.mkdir(folder, 0o700)
-    found = os.lstat(folder)
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o077:
+    status = os.lstat(folder)
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise CantCreate(f"{folder} is open to other users", hint=f"rm -r {shlex.quote(folder)}")
     return folder
 
 
-def _names(uid: int, gid: int) -> str:
+def _format_owner(uid: int, gid: int) -> str:
     """Return USER:GROUP, as --owner takes it."""
     from scuttled.runtime.machine import account
 

@@ -35,7 +35,8 @@ Reads = dict[str, set[str]]  # the patterns that a template has read, by model
 class StateTemplate:
     """A template file with all files that it includes. `render` returns its current text."""
 
-    functions = ("get", "exists", "items", "keys", "names", "env", "fail")  # of templates
+    # The methods that templates may call.
+    functions = ("get", "exists", "items", "keys", "names", "env", "fail")
 
     def __init__(
         self, path: str, *, model: str, environ: Mapping[str, str], source: bytes | None = None
@@ -49,13 +50,13 @@ class StateTemplate:
         if source is None and not os.path.exists(self.path):
             raise NoInput(f"cannot read {self.path}: no such file")
         self.reads: Reads = {}
-        """What was asked for when it was rendered last, also if that failed."""
-        self._client: Client  # of the present rendering
-        self._known: dict[tuple[object, ...], Any] = {}  # its answers, each read once
+        """The patterns that the last rendering has read, even if it failed."""
+        self._client: Client  # set by `render`
+        self._cache: dict[tuple[object, ...], Any] = {}  # answers within one rendering
         self._source = source
         self._model = model
         self._environ = environ
-        self._stamps: dict[str, Stamp] = {}  # of the files that were read when it was rendered last
+        self._stamps: dict[str, Stamp] = {}  # by path, for the files of the last rendering
 
     def has_news(self) -> bool:
         """Return True if one of its files was changed since the last call or rendering."""
@@ -71,13 +72,13 @@ class StateTemplate:
         answer.
         """
         self._client = client
-        self._known = {}
+        self._cache = {}
         self.reads = {}
         self._stamps = {}
         engine = jinja2.Environment(  # noqa: S701 - what it writes is no HTML
             loader=jinja2.FunctionLoader(self._load),
             undefined=jinja2.StrictUndefined,
-            finalize=_shown,
+            finalize=_finalize,
             trim_blocks=True,
             lstrip_blocks=True,
             keep_trailing_newline=True,
@@ -92,7 +93,7 @@ class StateTemplate:
             text = engine.get_template(os.path.basename(self.path)).render()
             return text.encode("utf-8", "surrogateescape")
         except (DataError, Refused) as error:
-            raise DataError(f"{self._place(error)}: {error.message}", hint=error.hint) from None
+            raise DataError(f"{self._location(error)}: {error.message}", hint=error.hint) from None
         except ScuttledError:
             raise
         except jinja2.TemplateSyntaxError as error:
@@ -101,11 +102,11 @@ class StateTemplate:
         except jinja2.TemplateNotFound as error:
             if error.name == os.path.basename(self.path):
                 raise NoInput(f"cannot read {self.path}: no such file") from None
-            raise DataError(f"{self._place(error)}: no file {error.name!r}") from None
+            raise DataError(f"{self._location(error)}: no file {error.name!r}") from None
         except Exception as error:  # a template is a program, and can raise anything
             is_undefined = isinstance(error, jinja2.UndefinedError)
             message = f"{error}" if is_undefined else f"{type(error).__name__}: {error}"
-            raise DataError(f"{self._place(error)}: {message}") from None
+            raise DataError(f"{self._location(error)}: {message}") from None
 
     def _load(self, name: str) -> tuple[str, str, Callable[[], bool]] | None:
         """Load a file for jinja2. Its name is relative to the folder of the first template."""
@@ -127,7 +128,7 @@ class StateTemplate:
             line = source[: error.start].count(b"\n") + 1
             raise jinja2.TemplateSyntaxError("not UTF-8", line, name, path) from None
 
-    def _place(self, error: BaseException) -> str:
+    def _location(self, error: BaseException) -> str:
         """Return `path:line` of the innermost template line that `error` came through."""
         frames = traceback.extract_tb(error.__traceback__)
         lines = [f"{f.filename}:{f.lineno}" for f in frames if f.filename in self._stamps]
@@ -149,18 +150,18 @@ class StateTemplate:
         """Return the value of a key, or without a key the whole model, as `scuttled get` does."""
         model = model or self._model
         if key is None:
-            return self._read(self._whole, model=model, pattern="")
+            return self._read(self._get_model, model=model, pattern="")
         value = self._read(self._client.get, key, _REQUIRED, model=model, pattern=escaped(key))
         if value is not _REQUIRED:
-            return _text(value)
+            return _decode(value)
         if default is not _REQUIRED:
             return default
         hint = f"add a default if it may be missing: get({key!r}, 'none')"
         raise DataError(f"no key {key!r} in model {model}", hint=hint)
 
-    def _whole(self, *, model: str) -> Any:
-        found = self._client.request("get", model=model)
-        return _text(unpacked(found["kind"], found["value"]))
+    def _get_model(self, *, model: str) -> Any:
+        answer = self._client.request("get", model=model)
+        return _decode(unpacked(answer["kind"], answer["value"]))
 
     def exists(self, key: str, *, model: str = "") -> bool:
         return self.get(key, _ABSENT, model=model) is not _ABSENT
@@ -168,8 +169,8 @@ class StateTemplate:
     def items(self, pattern: str = "", *, model: str = "") -> list[tuple[str, Any]]:
         """Return the keys that match, sorted, with their values."""
         model = model or self._model
-        found = self._read(self._client.items, pattern, model=model, pattern=pattern)
-        return [(key, _text(value)) for key, value in found]
+        pairs = self._read(self._client.items, pattern, model=model, pattern=pattern)
+        return [(key, _decode(value)) for key, value in pairs]
 
     def keys(self, pattern: str = "", *, model: str = "") -> list[str]:
         """Return the keys that match, sorted."""
@@ -183,40 +184,40 @@ class StateTemplate:
         """
         if prefix and not prefix.endswith("/"):
             raise DataError(f"invalid prefix in names({prefix!r}): it must end in /")
-        below = (key[len(prefix) :] for key in self.keys(prefix, model=model))
-        return sorted({rest.partition("/")[0] for rest in below})
+        suffixes = (key[len(prefix) :] for key in self.keys(prefix, model=model))
+        return sorted({suffix.partition("/")[0] for suffix in suffixes})
 
-    def _read(self, ask: Callable[..., Any], *args: Any, model: str, pattern: str) -> Any:
-        """Call `ask`, unless its answer is known, and record that `pattern` was read."""
+    def _read(self, fetch: Callable[..., Any], *args: Any, model: str, pattern: str) -> Any:
+        """Call `fetch`, unless its answer is cached, and record that `pattern` was read."""
         if model.startswith("_"):
             raise DataError(f"templates cannot read the system model {model}")
-        about = (ask, *args, model)
-        if about not in self._known:
+        cache_key = (fetch, *args, model)
+        if cache_key not in self._cache:
             check_name(model)
             patterns = self.reads.setdefault(model, set())
             patterns.add(pattern)
             try:
-                self._known[about] = ask(*args, model=model)
+                self._cache[cache_key] = fetch(*args, model=model)
             except (DataError, UsageError):  # it is not valid, so it cannot be watched either
                 patterns.discard(pattern)
                 raise
-        return self._known[about]
+        return self._cache[cache_key]
 
 
 def _stamp(path: str) -> Stamp:
     try:
-        found = os.stat(path)
+        status = os.stat(path)
     except OSError:
         return ()
-    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
-def _text(value: Any) -> Any:
+def _decode(value: Any) -> Any:
     """Return bytes as text, which `render` turns back into the same bytes."""
     return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else value
 
 
-def _shown(value: Any) -> Any:
+def _finalize(value: Any) -> Any:
     """Return what `{{ }}` writes: text unchanged, any other value as JSON."""
     return value if isinstance(value, str | jinja2.Undefined) else _to_json(value)
 

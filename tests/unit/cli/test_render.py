@@ -213,7 +213,7 @@ def test_a_mount_in_a_read_only_folder_is_overwritten(mounted, make, monkeypatch
     """As in a container with a read-only root. The owner stays, so chown is not called."""
     own = tmp_path / "own"
     own.mkdir()
-    monkeypatch.setattr(rendered_file, "_own_folder", lambda: str(own))
+    monkeypatch.setattr(rendered_file, "_private_folder", lambda: str(own))
     monkeypatch.setattr(os, "access", lambda place, mode: place != str(mounted.parent))
     monkeypatch.setattr(os, "chown", None)
     with pytest.raises(DataError, match="was not changed"):
@@ -225,12 +225,12 @@ def test_a_mount_in_a_read_only_folder_is_overwritten(mounted, make, monkeypatch
 def test_a_temporary_folder_that_others_can_write_to_is_rejected(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     monkeypatch.setattr(rendered_file, "gettempdir", lambda: str(tmp_path))
-    folder = Path(rendered_file._own_folder())
+    folder = Path(rendered_file._private_folder())
     assert folder.stat().st_mode & 0o777 == 0o700
-    assert rendered_file._own_folder() == str(folder)
+    assert rendered_file._private_folder() == str(folder)
     folder.chmod(0o770)
     with pytest.raises(CantCreate, match="is open to other users"):
-        rendered_file._own_folder()
+        rendered_file._private_folder()
 
 
 def test_a_locked_folder_is_an_error_unless_it_is_a_state_directory(path, make, monkeypatch):
