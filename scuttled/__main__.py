@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from scuttled.cli.settings import Settings
     from scuttled.errors import ScuttledError
 
-_ENDING = (1, 15)  # SIGHUP, SIGTERM
+_STOP_SIGNALS = (1, 15)  # SIGHUP, SIGTERM
 _INTERRUPTED = 128 + 2  # SIGINT, as in shells
 _PIPE_CLOSED = 128 + 13  # SIGPIPE
 
@@ -27,7 +27,7 @@ def main() -> "NoReturn":
 
     gc.set_threshold(20_000, 20, 50)  # neither imports nor models leave much garbage in cycles
     for stream in (sys.stdin, sys.stdout, sys.stderr):
-        if stream is None:  # closed: the next file would get its number, and messages for stderr
+        if stream is None:  # closed: the next open file would get its number, and its output
             os.open(os.devnull, os.O_RDWR)  # returns the lowest free descriptor
     try:
         _handle_signals()
@@ -39,32 +39,32 @@ def main() -> "NoReturn":
             stream.flush()
         except (AttributeError, OSError, ValueError):  # `run` has reported the error
             _discard(stream)
-    # Taking all modules apart needs 3 ms. No module wants to do something before that, such as
-    # `logging`, if none has imported `atexit`.
+    # Skip the shutdown of the interpreter, which takes 3 ms. That is safe unless a module has work
+    # to do at exit, as `logging` has, and such a module has imported `atexit`.
     if "atexit" not in sys.modules:
         os._exit(code)
-    gc.freeze()  # else the interpreter looks for garbage: in a daemon, at each of its keys
+    gc.freeze()  # otherwise the last garbage collection visits every key of a daemon
     sys.exit(code)
 
 
 def _handle_signals() -> None:
-    """Raise Stopped at the first SIGTERM or SIGHUP. Signals that are ignored already, as by nohup,
-    stay ignored.
+    """Raise Stopped at the first SIGTERM or SIGHUP.
 
-    Later signals are ignored, so that they do not interrupt the cleanup.
+    Later signals are ignored, so that they do not interrupt the cleanup. Signals that are ignored
+    already, as by nohup, stay ignored.
     """
     import signal
 
     from scuttled.errors import Stopped
 
-    def end(number: int, frame: object) -> None:
-        for each in _ENDING:
-            signal.signal(each, signal.SIG_IGN)
+    def stop(number: int, frame: object) -> None:
+        for ignored in _STOP_SIGNALS:
+            signal.signal(ignored, signal.SIG_IGN)
         raise Stopped(number)
 
-    for number in _ENDING:
+    for number in _STOP_SIGNALS:
         if signal.getsignal(number) is signal.SIG_DFL:
-            signal.signal(number, end)
+            signal.signal(number, stop)
 
 
 def run(args: Sequence[str]) -> int:
@@ -99,9 +99,9 @@ def run(args: Sequence[str]) -> int:
             import traceback
 
             traceback.print_exception(failure)
-        explained = _explained(failure)
-        settings.report(explained)
-        return explained.code
+        reported = _to_scuttled_error(failure)
+        settings.report(reported)
+        return reported.code
     except KeyboardInterrupt:
         return _INTERRUPTED
     except BrokenPipeError:  # `ls | head -1`: the reader has enough
@@ -131,8 +131,8 @@ def _invoke(args: list[str], settings: "Settings") -> int:
     return invoke(cli, args, settings)
 
 
-def _explained(error: Exception) -> "ScuttledError":
-    """Return the error that is reported for `error`."""
+def _to_scuttled_error(error: Exception) -> "ScuttledError":
+    """Return the error to report for any exception. An unexpected one is a bug."""
     from scuttled.errors import SOFTWARE, ScuttledError, Unavailable
 
     if isinstance(error, ScuttledError):
@@ -144,7 +144,7 @@ def _explained(error: Exception) -> "ScuttledError":
         time.time()
     except OverflowError:  # Python counts nanoseconds in 63 bits: not even its logging works then
         message = "the clock of this machine is set beyond the year 2262"
-        # Not 78: systemd does not restart a service that ends with it, even after the clock is set.
+        # Not exit code 78: systemd would not restart the service, even after the clock is set.
         return Unavailable(message, hint="timedatectl set-ntp true")
     message = f"a bug: {type(error).__name__}: {error}"
     return ScuttledError(message, code=SOFTWARE, hint="run it again with -vv and report the output")
@@ -153,9 +153,9 @@ def _explained(error: Exception) -> "ScuttledError":
 def _discard(stream: "TextIO | None") -> None:
     """Redirect `stream` to /dev/null, so that flushing it can neither fail nor block."""
     try:
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, stream.fileno())  # type: ignore[union-attr]
-        os.close(nowhere)
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, stream.fileno())  # type: ignore[union-attr]
+        os.close(devnull)
     except (OSError, ValueError, AttributeError):
         pass
 

@@ -1,6 +1,6 @@
 """Command line of scuttled.
 
-`cli` holds the table of commands. Each command is a module in `commands` and is imported when it is
-used. The other modules are shared: `settings` holds the global options, `options` declares
-commands, `declaration` those that must start fast, and `output` writes answers.
+Begin with `declaration`: it lists all commands, and shows how one is declared. Their code is in
+`commands`, and is imported when it is used. `cli` turns the declarations into commands of click.
+The other modules are shared: `settings` holds the global options, and `output` writes answers.
 """

@@ -23,34 +23,34 @@ if TYPE_CHECKING:
     from scuttled.client.client import Client
 
     Items = Iterable[CompletionItem]
-    Found = list[CompletionItem]
-    Complete = Callable[[click.Context, click.Parameter, str], Found]
+    Result = list[CompletionItem]
+    Complete = Callable[[click.Context, click.Parameter, str], Result]
 
 DEADLINE_S = 0.15
-FOLDED_FROM = 30  # from this number of keys on they are folded; fewer fit on a screen
-_ANSWERS_MAX = 1000  # more candidates would slow down the shell, and are useless to read
+FOLDED_FROM = 30  # this many keys or more are folded; fewer fit on a screen
+_CANDIDATES_MAX = 1000  # more candidates would slow down the shell, and are useless to read
 
 
-class _Late(ScuttledError):
+class _DeadlineExceeded(ScuttledError):
     """Completion has reached its time limit."""
 
 
 @contextmanager
-def _in_time() -> Iterator[None]:
-    """Raise _Late in the block after DEADLINE_S, whatever it is doing."""
+def _deadline() -> Iterator[None]:
+    """Raise _DeadlineExceeded in the block after DEADLINE_S, whatever it is doing."""
     import signal
 
-    def late(number: int, frame: object) -> None:
-        raise _Late(f"no answer in {DEADLINE_S:g} s")
+    def on_alarm(number: int, frame: object) -> None:
+        raise _DeadlineExceeded(f"no answer in {DEADLINE_S:g} s")
 
-    before = signal.signal(signal.SIGALRM, late)
+    old_handler = signal.signal(signal.SIGALRM, on_alarm)
     # The timer repeats, since Python drops an exception that is raised while it frees an object.
     signal.setitimer(signal.ITIMER_REAL, DEADLINE_S, DEADLINE_S)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
+        signal.signal(signal.SIGALRM, old_handler)
 
 
 def item(word: str, kind: str = "plain", help: str = "") -> "CompletionItem":
@@ -60,29 +60,29 @@ def item(word: str, kind: str = "plain", help: str = "") -> "CompletionItem":
     return CompletionItem(word, kind, help or None)
 
 
-def _offered(items: "Items", incomplete: str) -> "Found":
+def _matching(items: "Items", incomplete: str) -> "Result":
     """Return sorted candidates that begin with `incomplete`.
 
     Words that a terminal could misinterpret are left out.
     """
-    words = {each.value: each for each in items if each.value.startswith(incomplete)}
-    return [words[word] for word in sorted(words) if one_line(word) == word][:_ANSWERS_MAX]
+    by_word = {c.value: c for c in items if c.value.startswith(incomplete)}
+    return [by_word[word] for word in sorted(by_word) if one_line(word) == word][:_CANDIDATES_MAX]
 
 
 def _from_daemon(find: "Callable[[Client, Settings, str], Items]") -> "Complete":
     """Turn a function that yields candidates into a shell_complete function.
 
-    It is called with the word that was begun, but may ignore it: others are left out. There are no
+    `find` gets the incomplete word, but need not filter by it: that is done here. There are no
     candidates if the daemon does not answer in time.
     """
 
-    def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> "Found":
+    def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> "Result":
         from scuttled.client.client import Client
 
         settings = ctx.ensure_object(Settings)
         try:
-            with _in_time(), Client.connect(settings.paths(), DEADLINE_S) as client:
-                return _offered(find(client, settings, incomplete), incomplete)
+            with _deadline(), Client.connect(settings.paths(), DEADLINE_S) as client:
+                return _matching(find(client, settings, incomplete), incomplete)
         except ScuttledError:
             return []
 
@@ -106,20 +106,20 @@ def complete_keys(client: "Client", settings: Settings, incomplete: str) -> "Ite
     return map(item, client.keys(pattern, model=model))
 
 
-def complete_patterns(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Found":
+def complete_patterns(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Result":
     """Complete keys as patterns that match only them, and folded keys as prefixes."""
     from scuttled.client.patterns import escaped, unescaped
 
     return [
-        item(f"{escaped(i.value[:-1])}/" if i.type == "fold" else escaped(i.value), i.type)
-        for i in complete_keys(ctx, param, unescaped(incomplete))
+        item(f"{escaped(key.value[:-1])}/" if key.type == "fold" else escaped(key.value), key.type)
+        for key in complete_keys(ctx, param, unescaped(incomplete))
     ]
 
 
-def complete_conditions(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Found":
+def complete_conditions(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Result":
     """Complete keys with the escapes that `wait --key` needs."""
-    found = complete_patterns(ctx, param, incomplete)
-    return [item(each.value.replace("=", r"\="), each.type) for each in found]
+    patterns = complete_patterns(ctx, param, incomplete)
+    return [item(pattern.value.replace("=", r"\="), pattern.type) for pattern in patterns]
 
 
 @_from_daemon
@@ -147,12 +147,14 @@ def complete_events(client: "Client", settings: Settings, incomplete: str) -> "I
     ]
 
 
-def complete_event_patterns(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Found":
+def complete_event_patterns(
+    ctx: click.Context, param: click.Parameter, incomplete: str
+) -> "Result":
     """Complete names of events as `on` accepts them, with escaped backslashes."""
     from scuttled.client.patterns import unescaped
 
-    found = complete_events(ctx, param, unescaped(incomplete))
-    return [item(each.value.replace("\\", "\\\\")) for each in found]
+    events = complete_events(ctx, param, unescaped(incomplete))
+    return [item(event.value.replace("\\", "\\\\")) for event in events]
 
 
 @_from_daemon
@@ -170,7 +172,7 @@ def complete_members(client: "Client", _: Settings, incomplete: str) -> "Items":
 
 @_from_daemon
 def complete_peers(client: "Client", _: Settings, __: str) -> "Items":
-    """Complete peers that were joined, saved or configured, in the same words, for `part`."""
+    """Complete joined, saved and configured peers as the user wrote them, for `part`."""
     rows = client.request("peers")["peers"]
     return [item(row["configured"], help=row["state"]) for row in rows if row["configured"]]
 
@@ -179,15 +181,15 @@ def complete_peers(client: "Client", _: Settings, __: str) -> "Items":
 def complete_strangers(client: "Client", _: Settings, __: str) -> "Items":
     """Complete addresses of members that this node has no link with, for `join`."""
     members = client.request("members")["members"]
-    apart = [m for m in members if m["state"] not in ("self", "up") and m["address"]]
-    return [item(member["address"], help=member["name"]) for member in apart]
+    unlinked = [m for m in members if m["state"] not in ("self", "up") and m["address"]]
+    return [item(member["address"], help=member["name"]) for member in unlinked]
 
 
-def complete_files(_: click.Context, __: click.Parameter, incomplete: str) -> "Found":
+def complete_files(_: click.Context, __: click.Parameter, incomplete: str) -> "Result":
     """Leave the completion of file names to the shell."""
     return [item(incomplete, "file")]
 
 
 def one_of(*words: str) -> "Complete":
     """Return a function that completes `words`, for an option that also accepts others."""
-    return lambda _, __, incomplete: _offered(map(item, words), incomplete)
+    return lambda _, __, incomplete: _matching(map(item, words), incomplete)

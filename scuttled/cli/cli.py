@@ -30,19 +30,19 @@ from scuttled.cli.settings import Settings
 from scuttled.errors import INTERRUPTED, Exit, UsageError, did_you_mean
 from scuttled.version import __version__
 
-_SURELY_MEANT = 0.8  # an unknown word less similar to an option than this may be a key
+_SIMILARITY_MIN = 0.8  # an unknown word less similar to an option than this may be a key
 
 
 # --- parameters ---
 
 
 class _Declared(click.Parameter):
-    """What options and arguments have in common. `made` creates either from a declaration."""
+    """Base class of options and arguments that are created from a declaration."""
 
     declared: Parameter
 
     @staticmethod
-    def made(name: str, declared: Parameter, **attrs: Any) -> "_Declared":
+    def create(name: str, declared: Parameter, **attrs: Any) -> "_Declared":
         complete: Any = declared.complete
         if isinstance(complete, tuple):
             complete = candidates.one_of(*complete)
@@ -50,31 +50,31 @@ class _Declared(click.Parameter):
             complete = getattr(candidates, f"complete_{complete}") if complete else None
         values: Any = declared.values
         if isinstance(values, range):
-            most = None if values.stop == POSITIVE.stop else values.stop - 1
-            values = click.IntRange(values.start, most)
+            maximum = None if values.stop == POSITIVE.stop else values.stop - 1
+            values = click.IntRange(values.start, maximum)
         elif isinstance(values, tuple):
             values = click.Choice(values)
         attrs |= {"type": values, "shell_complete": complete, "metavar": declared.metavar or None}
-        made: _Declared
+        param: _Declared
         if not declared.flags:
             required, nargs = declared.is_required, -1 if declared.is_many else 1
             if declared.metavar == "[...]":  # the usage does not show it
                 attrs["metavar"] = ""
-            made = _Argument([name], required=required, nargs=nargs, **attrs)
+            param = _Argument([name], required=required, nargs=nargs, **attrs)
         elif declared.is_flag:
             kind = {"count": True} if name == "verbose" else {"is_flag": True}
-            made = _Option([*declared.flags, name], help=declared.help, **{**attrs, **kind})
+            param = _Option([*declared.flags, name], help=declared.help, **{**attrs, **kind})
         else:
             attrs["multiple"] = declared.is_many
             attrs["metavar"] = declared.metavar.removesuffix("...") or None
-            made = _Option([*declared.flags, name], help=declared.help, **attrs)
-        made.declared = declared
-        return made
+            param = _Option([*declared.flags, name], help=declared.help, **attrs)
+        param.declared = declared
+        return param
 
     def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
-        """Return the values of the texts that were given.
+        """Convert the text that was given, or several, to values.
 
-        An empty one is rejected: it is probably a shell variable that is not set, and using the
+        Empty text is rejected: it is probably a shell variable that is not set, and using the
         default instead could change a model that the user did not mean.
         """
         for text in value if isinstance(value, list | tuple) else [value]:
@@ -84,7 +84,7 @@ class _Declared(click.Parameter):
                 raise UsageError(message, hint=f"{ctx.command_path} --help")
         try:
             return super().type_cast_value(ctx, value)
-        except UsageError as error:  # of the function that reads it
+        except UsageError as error:  # raised by the function in `declared.values`
             raise click.BadParameter(error.message, ctx, self) from None
 
 
@@ -101,7 +101,7 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> None:
         store(ctx.ensure_object(Settings), str(param.name), value)
 
 
-# click's own functions for these two do not expect that stdout may be a full disk.
+# These replace click's callbacks for --help and --version, which do not handle a full disk.
 
 
 def _show_help(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
@@ -126,33 +126,33 @@ class Verb(click.Command):
         self.declared = declared
         text, _, examples = cleandoc(declared.function.__doc__ or "").partition("\n\nExamples:\n")
         self.examples = [line.strip() for line in examples.splitlines()]
-        own = [_Declared.made(name, each) for name, each in declared.parameters.items()]
-        taken = {flag for param in own for flag in param.opts}
-        is_inner = bool(declared.name)  # the help of the program shows the global options
-        shared = [
-            _Declared.made(name, each, expose_value=False, hidden=is_inner, callback=_store)
-            for name, each in GLOBALS.items()
-            if taken.isdisjoint(each.flags)
+        params = [_Declared.create(name, spec) for name, spec in declared.parameters.items()]
+        used_flags = {flag for param in params for flag in param.opts}
+        is_subcommand = bool(declared.name)  # the help of the program shows the global options
+        global_options = [
+            _Declared.create(name, spec, expose_value=False, hidden=is_subcommand, callback=_store)
+            for name, spec in GLOBALS.items()
+            if used_flags.isdisjoint(spec.flags)
         ]
         super().__init__(
             declared.name.rpartition(" ")[2] or "scuttled",
-            params=[*own, *shared],
+            params=[*params, *global_options],
             help=text,
             callback=None if declared.is_group else click.pass_obj(declared.run),
             context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
         )
 
     def get_help_option(self, ctx: click.Context) -> click.Option | None:
-        found = super().get_help_option(ctx)
-        if found is not None:
-            found.callback = _show_help
-        return found
+        option = super().get_help_option(ctx)
+        if option is not None:
+            option.callback = _show_help
+        return option
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if self.declared.name:
-            shared = "  ".join(f"{g.flags[0]} {g.metavar}".rstrip() for g in GLOBALS.values())
+            options = "  ".join(f"{g.flags[0]} {g.metavar}".rstrip() for g in GLOBALS.values())
             formatter.write_paragraph()
-            formatter.write_text(f"Also: {shared}")
+            formatter.write_text(f"Also: {options}")
         formatter.write_paragraph()
         formatter.write("Examples:\n")
         for line in self.examples:
@@ -169,12 +169,12 @@ class Verb(click.Command):
         if self.declared.dashes:
             args = [*self._options_first(ctx, args)]
         try:
-            rest = super().parse_args(ctx, args)
+            remaining = super().parse_args(ctx, args)
         except click.NoSuchOption as error:
             if not self.declared.dashes or not error.option_name.startswith("--"):
                 raise
-            hint = self._meant(ctx.ensure_object(Settings).words, error)
-            raise UsageError(sentence(error), hint=hint) from None
+            hint = self._suggest_command(ctx.ensure_object(Settings).words, error)
+            raise UsageError(_message_of(error), hint=hint) from None
         except click.BadOptionUsage as error:
             error.ctx = ctx  # for the hint
             raise
@@ -183,7 +183,7 @@ class Verb(click.Command):
 
             if which(argv[0]) is None:
                 raise UsageError(f"cannot run {argv[0]!r}: no such program")
-        return rest
+        return remaining
 
     # -- commands whose arguments may begin with a dash: `set k -5` needs no `--`
 
@@ -195,21 +195,22 @@ class Verb(click.Command):
         begin with one dash only, an unknown word with two is left to click as an error: `del
         --dryrun --prefix a/` must not delete, and `ls --cuont` must not list the key of that name.
         """
-        wants_value = {
+        takes_value = {
             name: not (param.is_flag or param.count)
             for param in self.get_params(ctx)
             if isinstance(param, click.Option)
             for name in param.opts
         }
         arguments: list[str] = []
-        rest = iter(args)
-        for word in rest:
-            taken = 0 if word == "--" else _words_taken(word, wants_value)
+        words = iter(args)
+        for word in words:
             if word == "--":
-                arguments += rest
-            elif taken or (self.declared.dashes == 1 and word.startswith("--")):
-                value = [*islice(rest, taken - 1 if taken else 0)]
-                if taken == 2 and not value:  # click reports it, unless a -- follows
+                arguments += words
+                break
+            length = _option_length(word, takes_value)
+            if length or (self.declared.dashes == 1 and word.startswith("--")):
+                value = [*islice(words, length - 1 if length else 0)]
+                if length == 2 and not value:  # click reports it, unless a -- follows
                     yield from (*arguments, word)
                     return
                 yield from (word, *value)
@@ -217,17 +218,17 @@ class Verb(click.Command):
                 arguments.append(word)
         yield from ("--", *arguments)
 
-    def _meant(self, typed: list[str], error: click.NoSuchOption) -> str:
+    def _suggest_command(self, typed: list[str], error: click.NoSuchOption) -> str:
         """Return the command line that was probably meant by one with an unknown option."""
         from difflib import get_close_matches
         from shlex import join
 
         name = error.option_name
-        at = [word.partition("=")[0] for word in typed].index(name.partition("=")[0])
-        near = get_close_matches(name, error.possibilities or (), 1, _SURELY_MEANT)
-        before, word, after = typed[:at], typed[at], typed[at + 1 :]
-        if near:
-            return join(["scuttled", *before, word.replace(name, near[0], 1), *after])
+        index = [word.partition("=")[0] for word in typed].index(name.partition("=")[0])
+        similar = get_close_matches(name, error.possibilities or (), 1, _SIMILARITY_MIN)
+        before, word, after = typed[:index], typed[index], typed[index + 1 :]
+        if similar:
+            return join(["scuttled", *before, word.replace(name, similar[0], 1), *after])
         if self.declared.runs_command:
             return join(["scuttled", *before, f"\\{word}", *after])
         others = [*before, *after]
@@ -235,30 +236,30 @@ class Verb(click.Command):
         return join(["scuttled", *others[:end], "--", word, *others[end + 1 :]])
 
 
-def _words_taken(word: str, wants_value: Mapping[str, bool]) -> int:
+def _option_length(word: str, takes_value: Mapping[str, bool]) -> int:
     """Return how many words the option `word` takes: 2 if its value is the next one.
 
-    Returns 0 unless the whole word is an option, or a group of options of one letter. `wants_value`
+    Returns 0 unless the whole word is an option, or a group of options of one letter. `takes_value`
     has all options by name, and whether each takes a value.
     """
     if word.startswith("--"):
         name, equals, _ = word.partition("=")
-        if name not in wants_value or (equals and not wants_value[name]):
+        if name not in takes_value or (equals and not takes_value[name]):
             return 0
-        return 2 if wants_value[name] and not equals else 1
-    for place, letter in enumerate(word[1:] if word.startswith("-") else "", 2):
-        if f"-{letter}" not in wants_value:
+        return 2 if takes_value[name] and not equals else 1
+    for position, letter in enumerate(word[1:] if word.startswith("-") else "", 2):
+        if f"-{letter}" not in takes_value:
             return 0
         # The last of a group may have a value: -qm NAME, -qmNAME
-        if wants_value[f"-{letter}"] or place == len(word):
-            return 2 if wants_value[f"-{letter}"] and place == len(word) else 1
+        if takes_value[f"-{letter}"] or position == len(word):
+            return 2 if takes_value[f"-{letter}"] and position == len(word) else 1
     return 0
 
 
 class VerbGroup(Verb, click.Group):
     """The program, or a command with subcommands such as `model ls`.
 
-    Lists the names of all, and imports a command when it is used. Without one, it shows its help.
+    A subcommand is imported only when it is used. Without a subcommand, the help is shown.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -270,9 +271,9 @@ class VerbGroup(Verb, click.Group):
         return super().parse_args(ctx, args)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        own = f"{self.declared.name} "
-        inner = [name.removeprefix(own) for name in DECLARED if name.startswith(own)]
-        return inner if self.declared.name else [*COMMANDS]
+        prefix = f"{self.declared.name} "
+        subcommands = [name.removeprefix(prefix) for name in DECLARED if name.startswith(prefix)]
+        return subcommands if self.declared.name else [*COMMANDS]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return click_command(f"{self.declared.name} {cmd_name}".strip())
@@ -286,14 +287,14 @@ class VerbGroup(Verb, click.Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        names = {"Commands": self.list_commands(ctx)}
+        sections = {"Commands": self.list_commands(ctx)}
         if not self.declared.name:
-            names = {
-                section: [word.partition(":")[0] for word in message.split()]
-                for section, message in SECTIONS.items()
+            sections = {
+                section: [entry.partition(":")[0] for entry in entries.split()]
+                for section, entries in SECTIONS.items()
             }
-        for section, inner in names.items():
-            commands = {name: self.get_command(ctx, name) for name in inner}
+        for section, names in sections.items():
+            commands = {name: self.get_command(ctx, name) for name in names}
             with formatter.section(section):
                 formatter.write_dl(
                     [(name, c.get_short_help_str(limit=80)) for name, c in commands.items() if c]
@@ -344,18 +345,18 @@ def invoke(group: click.Group, args: list[str], settings: Settings) -> int:
         with group.make_context("scuttled", args, obj=settings) as ctx:
             group.invoke(ctx)
         return 0
-    except (click.exceptions.Exit, Exit) as ending:
-        return ending.exit_code
+    except (click.exceptions.Exit, Exit) as stop:
+        return stop.exit_code
     except click.Abort:
         return INTERRUPTED
     except click.UsageError as error:
         hint = f"{error.ctx.command_path} --help" if error.ctx else "scuttled --help"
-        raise UsageError(sentence(error), hint=hint) from None
+        raise UsageError(_message_of(error), hint=hint) from None
     except click.ClickException as error:
-        raise UsageError(sentence(error), code=error.exit_code) from None
+        raise UsageError(_message_of(error), code=error.exit_code) from None
 
 
-def sentence(error: click.ClickException) -> str:
-    """Return a message of click in the form of ours: one line, no capital, no full stop."""
+def _message_of(error: click.ClickException) -> str:
+    """Return a message of click in our style: one line, no capital, no full stop."""
     text = " ".join(error.format_message().split()).rstrip(".")
     return text[:1].lower() + text[1:]

@@ -4,15 +4,15 @@ A command is a function. Its docstring is the help, which ends with examples. It
 the settings, have a declaration as their default:
 
     @command("sizes")
-    def sizes(settings: Settings, least: int = option("--min N", "Hide smaller ones.", POSITIVE)):
+    def sizes(settings: Settings, size: int = option("--min N", "Hide smaller ones.", POSITIVE)):
         \"""Show the size of each model. In a pipe: lines of NAME KEYS.
 
         Examples:
             scuttled sizes --min 100
         \"""
         models = settings.request("model_list")["models"]
-        found = [model for model in models if model["keys"] >= (least or 0)]
-        settings.show(found, {"NAME": "name", "KEYS": "keys"}, "name keys")
+        large = [model for model in models if model["keys"] >= (size or 0)]
+        settings.show(large, {"NAME": "name", "KEYS": "keys"}, "name keys")
 
 `cli` makes a command of click from each declaration. But importing click takes half the time of a
 short command. So `run_usual_form` reads command lines of separate words itself, and leaves all
@@ -62,12 +62,13 @@ def seconds(text: str) -> float:
 
 def lifetime(text: str) -> float:
     """Read a duration that the daemon takes in whole milliseconds, where 0 means for ever."""
-    if (found_s := seconds(text)) < 0.001:
+    if (duration_s := seconds(text)) < 0.001:
         raise UsageError(f"{text!r:.40} is too short (minimum: 1ms)")
-    return found_s
+    return duration_s
 
 
 def _checked_duration(text: str) -> str:
+    """Check a duration, and return it as text, which `Settings` shows in its errors."""
     seconds(text)
     return text
 
@@ -96,8 +97,8 @@ class Parameter:
         """Declare a parameter.
 
         `blank` values are allowed only on request, since they are mostly variables that are not
-        set. `complete` is the end of a name in `candidates`, or the words themselves, or a function
-        for click. A FILE or PATH is completed as such.
+        set. `complete` is the NAME of a function `candidates.complete_NAME`, a tuple of words, or a
+        shell_complete function. By default, a FILE or PATH is completed with file names.
         """
         words = form.split(" ")
         self.flags = [word for word in words if word.startswith("-")]  # [] for an argument
@@ -122,7 +123,7 @@ class Parameter:
         return value
 
 
-# Of any type, since they are the defaults of parameters of all types.
+# Typed as Any, so that they can be the default of a parameter of any type.
 option: "Any" = Parameter
 argument: "Any" = Parameter
 
@@ -155,7 +156,7 @@ def store(settings: Settings, name: str, value: "Any") -> None:
 
 
 class Command:
-    """A command. That of a group, such as `model`, has a docstring and no parameters."""
+    """A declared command. The function of a group, such as `model`, has only a docstring."""
 
     def __init__(
         self,
@@ -179,17 +180,17 @@ class Command:
         self.runs_command = runs_command
         self.no_batch = no_batch
 
-    def run(self, settings: Settings, /, **given: "Any") -> None:
+    def run(self, settings: Settings, /, **values: "Any") -> None:
         """Call the function. Parameters that are None, or are not given, get their defaults."""
         top = DECLARED[self.name.partition(" ")[0]]
         if settings.is_in_batch and top.no_batch:
             raise UsageError(f"{top.name} cannot be used in a batch: {top.no_batch}")
         if top.name != "serve":  # which has no output
             settings.check_output()  # before anything is changed
-        for name, each in self.parameters.items():
-            if given.get(name) is None:
-                given[name] = each.default
-        self.function(settings, **given)
+        for name, param in self.parameters.items():
+            if values.get(name) is None:
+                values[name] = param.default
+        self.function(settings, **values)
 
 
 DECLARED: dict[str, Command] = {}
@@ -235,48 +236,53 @@ def run_usual_form(args: Sequence[str], settings: Settings) -> int | None:
     if "--" in args or not all(map(str.strip, args)):
         return None  # an empty word may be a variable that is not set
     command: Command | None = None
-    known = {flag: (name, each) for name, each in GLOBALS.items() for flag in each.flags}
-    shared: dict[str, Any] = {}  # global options that were given
-    own: dict[str, Any] = {}
-    texts: list[str] = []
-    rest = iter(args)
-    for word in rest:
+    by_flag = {flag: (name, param) for name, param in GLOBALS.items() for flag in param.flags}
+    global_values: dict[str, Any] = {}
+    values: dict[str, Any] = {}  # of the command's parameters
+    arguments: list[str] = []
+
+    # Sort the words into options, the name of the command, and its arguments.
+    words = iter(args)
+    for word in words:
         if word.startswith("-") and word != "-":
-            name, each = known.get(word, ("", None))
-            if each is None or name == "verbose":  # which is counted
+            name, param = by_flag.get(word, ("", None))
+            if param is None or name == "verbose":  # which is counted
                 return None
             try:
-                value = True if each.is_flag else each.read(next(rest))
+                value = True if param.is_flag else param.read(next(words))
             except (StopIteration, ValueError, UsageError):
                 return None
-            given = shared if GLOBALS.get(name) is each else own
-            given[name] = (*given.get(name, ()), value) if each.is_many else value
+            target = global_values if GLOBALS.get(name) is param else values
+            target[name] = (*target.get(name, ()), value) if param.is_many else value
         elif command is None or command.is_group:
             command = find(f"{command.name} {word}" if command else word)
             if command is None:
                 return None
-            for name, each in command.parameters.items():
-                known |= {flag: (name, each) for flag in each.flags}
+            for name, param in command.parameters.items():
+                by_flag |= {flag: (name, param) for flag in param.flags}
         else:
-            texts.append(word)
+            arguments.append(word)
     if command is None or command.is_group:
         return None
-    for name, each in command.parameters.items():
-        if each.flags or not texts:
-            if each.is_required:
+
+    # Assign the arguments to the parameters, in order.
+    for name, param in command.parameters.items():
+        if param.flags or not arguments:
+            if param.is_required:
                 return None
             continue
         try:
-            own[name] = tuple(texts) if each.is_many else each.read(texts.pop(0))
+            values[name] = tuple(arguments) if param.is_many else param.read(arguments.pop(0))
         except (ValueError, UsageError):
             return None
-        texts = [] if each.is_many else texts
-    if texts:
+        arguments = [] if param.is_many else arguments
+    if arguments:
         return None
-    for name, value in shared.items():
+
+    for name, value in global_values.items():
         store(settings, name, value)
     try:
-        command.run(settings, **own)
-    except Exit as ending:
-        return ending.exit_code
+        command.run(settings, **values)
+    except Exit as stop:
+        return stop.exit_code
     return 0

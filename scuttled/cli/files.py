@@ -18,7 +18,7 @@ from scuttled.whole_file import replacing
 if TYPE_CHECKING:
     from select import poll
 
-_MARKS = (  # UTF-32 comes first, since its mark begins like that of UTF-16
+_BYTE_ORDER_MARKS = (  # UTF-32 comes first, since its mark begins like that of UTF-16
     (codecs.BOM_UTF8, "UTF-8-SIG"),
     (codecs.BOM_UTF32_LE, "UTF-32"),
     (codecs.BOM_UTF32_BE, "UTF-32"),
@@ -30,7 +30,7 @@ _COPY_PIECE_BYTES = 1 << 20
 
 
 def name_of(path: str) -> str:
-    """Return how messages call an input."""
+    """Return the name of an input for messages."""
     return "standard input" if path == "-" else path
 
 
@@ -74,8 +74,8 @@ def open_to_reread(path: str) -> Iterator[IO[bytes]]:
             yield copy
 
 
-# Python checks for signals, and then calls the kernel. A signal between the two would be noticed
-# only when the wait is over: maybe never. So Python checks again after this time.
+# The longest single wait. Python checks for signals, and then calls the kernel. A signal between
+# the two is noticed only when the wait is over, which without a limit may be never.
 POLL_S = 1.0
 
 
@@ -96,8 +96,8 @@ def wait_ready(poller: "poll", until: float | None = None) -> list[tuple[int, in
             return ready
 
 
-def read_piece(file: BinaryIO, path: str, most: int) -> bytes:
-    """Return what one system call reads, at most `most` bytes, or b"" at the end of the file.
+def read_piece(file: BinaryIO, path: str, limit: int) -> bytes:
+    """Return what one system call reads, at most `limit` bytes, or b"" at the end of the file.
 
     `read` would make as many calls as it takes without returning to Python, and a signal between
     two of them would take effect only after the last one. On a pipe that may be never.
@@ -106,10 +106,10 @@ def read_piece(file: BinaryIO, path: str, most: int) -> bytes:
         with suppress(OSError, ValueError):  # a file in memory has no descriptor
             # Another process may have made our input non-blocking. Without this wait, input that
             # has not arrived yet would look like its end. The buffer of `file` is empty here.
-            coming = select.poll()
-            coming.register(file.fileno(), select.POLLIN)
-            wait_ready(coming)
-        piece: bytes = file.read1(most)  # type: ignore[attr-defined]
+            poller = select.poll()
+            poller.register(file.fileno(), select.POLLIN)
+            wait_ready(poller)
+        piece: bytes = file.read1(limit)  # type: ignore[attr-defined]
         return piece
     except IsADirectoryError as error:
         raise NoInput(f"cannot read {name_of(path)}: it is a directory") from error
@@ -117,11 +117,11 @@ def read_piece(file: BinaryIO, path: str, most: int) -> bytes:
         raise StorageError(f"cannot read {name_of(path)}: {error.strerror}") from error
 
 
-def read_input(path: str, most: int) -> bytes:
-    """Return the content of a file, at most `most` bytes. Raises NoInput, StorageError."""
+def read_input(path: str, limit: int) -> bytes:
+    """Return the content of a file, at most `limit` bytes. Raises NoInput, StorageError."""
     content = b""
     with open_to_read(path) as file:
-        while len(content) < most and (piece := read_piece(file, path, most - len(content))):
+        while len(content) < limit and (piece := read_piece(file, path, limit - len(content))):
             content += piece
     return content
 
@@ -148,23 +148,23 @@ def encoding_of(pieces: Iterable[bytes]) -> str:
     stray = ""  # the first byte that is not UTF-8, and its line, for the error
     for number, piece in enumerate(chain(pieces, [b""])):
         if number == 0:
-            for mark, encoding in _MARKS:
+            for mark, encoding in _BYTE_ORDER_MARKS:
                 if piece.startswith(mark):
                     return encoding
             # In UTF-16, the high byte of most characters is zero, and so is that of a line end.
             for encoding, high in (("UTF-16-LE", piece[1::2]), ("UTF-16-BE", piece[::2])):
                 if high.count(0) > len(high) // 2 and b"\n" not in high:
                     return encoding
-        if (at := piece.find(0)) >= 0:
-            raise DataError(f"line {line + piece.count(10, 0, at)}: invalid NUL byte")
+        if (offset := piece.find(0)) >= 0:
+            raise DataError(f"line {line + piece.count(10, 0, offset)}: invalid NUL byte")
         text = decoder.decode(piece, final=not piece)
         if not text.isascii():
             # Windows-1252 has no character for five of the stray bytes.
             is_utf8 = re.search("[^\0-\x7f\udc80-\udcff]|[\udc81\udc8d\udc8f\udc90\udc9d]", text)
             has_utf8 = has_utf8 or is_utf8 is not None
-            if not stray and (found := re.search("[\udc80-\udcff]", text)):
-                place = line + text.count("\n", 0, found.start())
-                stray = f"line {place}: the byte 0x{ord(found[0]) - 0xDC00:02x}"
+            if not stray and (match := re.search("[\udc80-\udcff]", text)):
+                stray_line = line + text.count("\n", 0, match.start())
+                stray = f"line {stray_line}: the byte 0x{ord(match[0]) - 0xDC00:02x}"
         line += piece.count(10)
     if stray and has_utf8:
         raise UnicodeError(f"{stray} is not UTF-8, and the text is not Windows-1252 either")
@@ -178,8 +178,8 @@ def writing(path: str) -> Iterator[None]:
         yield
     except OSError as error:
         folder = os.path.dirname(os.path.abspath(path))
-        missing = isinstance(error, FileNotFoundError | NotADirectoryError)
-        if missing and not os.path.isdir(folder):
+        is_missing = isinstance(error, FileNotFoundError | NotADirectoryError)
+        if is_missing and not os.path.isdir(folder):
             from shlex import quote
 
             message = f"cannot write {path}: no directory {folder}"
@@ -189,41 +189,41 @@ def writing(path: str) -> Iterator[None]:
 
 @contextmanager
 def open_whole(path: str, *, durable: bool = True) -> Iterator[BinaryIO]:
-    """Open a file to write. It takes its name when the block ends, and not if there is an error.
+    """Open a file to write atomically: it appears at `path` if the block ends without an error.
 
     An existing pipe or device (/dev/stdout) is written to directly. With `durable`, the new file is
     on disk before it replaces the old one. Raises CantCreate, StorageError.
     """
     path = os.path.realpath(path)
-    failure: type[ScuttledError] = CantCreate
+    error_type: type[ScuttledError] = CantCreate
     try:
         with ExitStack() as stack:
             if os.path.exists(path) and not os.path.isfile(path):
                 descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
                 file: BinaryIO = stack.enter_context(os.fdopen(descriptor, "wb"))
             else:
-                file = stack.enter_context(replacing(path, _unfinished(path), durable=durable))
-            failure = StorageError
+                file = stack.enter_context(replacing(path, _temporary_path(path), durable=durable))
+            error_type = StorageError
             yield file
             file.flush()
     except OSError as error:
         if error.errno == errno.EPIPE:
             raise
-        raise failure(f"cannot write {path}: {error.strerror}") from error
+        raise error_type(f"cannot write {path}: {error.strerror}") from error
 
 
-def _unfinished(path: str) -> str:
-    """Return the name of a file while this process writes it.
+def _temporary_path(path: str) -> str:
+    """Return the temporary name under which this process writes `path`.
 
-    Removes what processes that were killed have left under such names.
+    Also removes the temporary files of processes that were killed.
     """
     from glob import escape, glob
 
     folder, name = os.path.split(path)
-    for left in glob(os.path.join(escape(folder), f".{escape(name)}.*.unfinished")):
+    for leftover in glob(os.path.join(escape(folder), f".{escape(name)}.*.unfinished")):
         with suppress(OSError, ValueError, OverflowError):  # it belongs to another user or program
             try:
-                os.kill(int(left.split(".")[-2]), 0)
+                os.kill(int(leftover.split(".")[-2]), 0)
             except ProcessLookupError:
-                os.unlink(left)
+                os.unlink(leftover)
     return os.path.join(folder, f".{name}.{os.getpid()}.unfinished")

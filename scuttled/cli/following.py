@@ -35,43 +35,43 @@ if TYPE_CHECKING:
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 LONG_S = 30.0  # a command that runs longer is reported
 CHUNK_BYTES = 4096  # PIPE_BUF of Linux: after poll(), a pipe takes this much without blocking
-_LIMIT_S_MAX = 2_000_000.0  # 23 days: poll(2) takes no longer time, so a longer limit is none
+_LIMIT_S_MAX = 2_000_000.0  # 23 days: the maximum of poll(2); a longer limit is ignored
 
 
 class DeferredSignals:
-    """Waits that a signal interrupts. Outside of them a signal is only recorded."""
+    """Lets a signal end the command only during a wait. At other times it is recorded."""
 
     def __init__(self) -> None:
         self._waiting = False  # True while a signal may end the command at once
-        self._seen: list[int] = []  # the signals that came
-        self._child: Child | None = None  # receives them, too
+        self._received: list[int] = []  # the signals received so far
+        self._child: Child | None = None  # the running command, to which they are forwarded
 
     @contextmanager
     def installed(self) -> Iterator["DeferredSignals"]:
         """Handle SIGINT, SIGTERM and SIGHUP within the block; restore the old handlers after it.
 
-        One that takes effect ends the command: raises Exit.
+        Raises Exit when a signal takes effect, which ends the command.
         """
-        before = {number: signal.signal(number, self._note) for number in _SIGNALS}
+        old_handlers = {number: signal.signal(number, self._on_signal) for number in _SIGNALS}
         try:
             yield self
         except Stopped as stop:
             raise Exit(stop.code) from None
         finally:
-            for number, action in before.items():
-                signal.signal(number, action)
+            for number, handler in old_handlers.items():
+                signal.signal(number, handler)
 
-    def _note(self, number: int, frame: FrameType | None) -> None:
-        is_repeated = number in self._seen
-        self._seen.append(number)
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        is_repeated = number in self._received
+        self._received.append(number)
         if self._waiting:
             self._waiting = False  # a second signal must not interrupt the cleanup
             raise Stopped(number)
         if self._child is not None:
             # A user who repeats a signal does not want to wait for a command that ignores it.
-            self._pass_on(signal.SIGKILL if is_repeated and number != signal.SIGINT else number)
+            self._forward(signal.SIGKILL if is_repeated and number != signal.SIGINT else number)
 
-    def _pass_on(self, number: int) -> None:
+    def _forward(self, number: int) -> None:
         assert self._child is not None
         # The terminal has sent Ctrl-C to the whole foreground group, also to the child.
         if number != signal.SIGINT or not self._child.shares_terminal:
@@ -104,7 +104,7 @@ class DeferredSignals:
         from scuttled.runtime.children import PIPE, STDOUT, Child  # slow to import
         from scuttled.units import format_duration
 
-        before = len(self._seen)
+        received_before = len(self._received)
         try:
             self._child = child = Child(
                 argv,
@@ -116,18 +116,18 @@ class DeferredSignals:
             )
         except OSError as error:
             raise UsageError(f"cannot run {argv[0]!r}: {error.strerror}") from error
-        long = Timer(LONG_S, is_long, [child.target])
-        long.start()
+        timer = Timer(LONG_S, is_long, [child.target])
+        timer.start()
         try:
-            for number in self._seen[before:]:  # they came while it was started
-                self._pass_on(number)
+            for number in self._received[received_before:]:  # they came while it was started
+                self._forward(number)
             code = child.finish(value, within_s if 0 < within_s < _LIMIT_S_MAX else None)
             if code is None:
                 child.end()
         finally:
             self._child = None
-            long.cancel()
-            long.join()
+            timer.cancel()
+            timer.join()
         if code is None:
             message = f"{argv[0]!r} was stopped after its time limit of {format_duration(within_s)}"
             raise TimedOut(message)
@@ -135,8 +135,8 @@ class DeferredSignals:
 
     def check(self) -> None:
         """Raise Stopped if a signal came since the last wait."""
-        if self._seen:
-            raise Stopped(self._seen[0])
+        if self._received:
+            raise Stopped(self._received[0])
 
     def wait_for(self, socket_fd: int | None, until: float | None = None) -> bool:
         """Wait until a socket is readable, or only until a deadline if `socket_fd` is None.
@@ -145,14 +145,14 @@ class DeferredSignals:
         signal comes, or came since the last wait, and BrokenPipeError once the reader of stdout has
         closed it: `watch | head -1` ends with `head`.
         """
-        outlet = stdout_fd()
-        news = select.poll()
-        news.register(outlet, 0)  # errors only
+        stdout = stdout_fd()
+        poller = select.poll()
+        poller.register(stdout, 0)  # errors only
         if socket_fd is not None:
-            news.register(socket_fd, select.POLLIN)
+            poller.register(socket_fd, select.POLLIN)
         with self.interruptible():
-            ready = dict(wait_ready(news, until))
-        if outlet in ready:
+            ready = dict(wait_ready(poller, until))
+        if stdout in ready:
             raise BrokenPipeError
         return bool(ready)
 
@@ -161,15 +161,15 @@ class DeferredSignals:
 
         Raises BrokenPipeError, StorageError, Stopped.
         """
-        outlet = stdout_fd()
-        room = select.poll()
-        room.register(outlet, select.POLLOUT)
+        stdout = stdout_fd()
+        poller = select.poll()
+        poller.register(stdout, select.POLLOUT)
         view = memoryview(data)
         while view:
             with self.interruptible():
-                wait_ready(room)
+                wait_ready(poller)
             try:
-                view = view[os.write(outlet, view[:CHUNK_BYTES]) :]
+                view = view[os.write(stdout, view[:CHUNK_BYTES]) :]
             except BlockingIOError:  # another process has made our stdout non-blocking
                 time.sleep(0.01)
             except BrokenPipeError:
@@ -279,24 +279,24 @@ class Absence:
         self._settings = settings
         self._signals = signals
         self._reconnection = Reconnection()
-        self._is_away = False
+        self._is_down = False
 
     def end(self) -> None:
         """Report that the daemon is back, if it was away."""
-        if self._is_away:
+        if self._is_down:
             self._settings.say("scuttled: the daemon is back")
-        self._is_away = False
+        self._is_down = False
         self._reconnection.succeeded()
 
-    def pause(self, why: ScuttledError, until: float | None = None) -> bool:
+    def pause(self, error: ScuttledError, until: float | None = None) -> bool:
         """Wait before the next attempt. Returns False if `until` is reached. Raises Stopped.
 
-        `why` is the error that ended the last attempt. It is reported when the absence begins, and
-        raised if another attempt would not help.
+        `error` ended the last attempt. It is reported when the absence begins, and raised if
+        another attempt would not help.
         """
-        pause_end = time.monotonic() + self._reconnection.pause_s(why)
-        if not self._is_away:
-            self._settings.say(f"scuttled: {why.message}: waiting for it to come back")
-        self._is_away = True
+        pause_end = time.monotonic() + self._reconnection.pause_s(error)
+        if not self._is_down:
+            self._settings.say(f"scuttled: {error.message}: waiting for it to come back")
+        self._is_down = True
         self._signals.wait_for(None, pause_end if until is None else min(pause_end, until))
         return until is None or time.monotonic() < until

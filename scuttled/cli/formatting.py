@@ -17,7 +17,7 @@ _REV_SOURCE = 4
 
 # Patterns are strings, as in `printable`: most commands escape nothing, and never import `re`.
 _UNSAFE = f"[{UNSAFE}\\\\]"
-_NAMED = {"\t": "\\t", "\n": "\\n", "\r": "\\r", "\\": "\\\\"}
+_NAMED_ESCAPES = {"\t": "\\t", "\n": "\\n", "\r": "\\r", "\\": "\\\\"}
 _ESCAPE = rb"(?s)\\(x[0-9A-Fa-f]{2}|.|$)"
 _BYTE_OF = {b"t": b"\t", b"n": b"\n", b"r": b"\r", b"\\": b"\\"}
 
@@ -29,7 +29,7 @@ def field(value: bytes | str) -> str:
         return text
     import re
 
-    return re.sub(_UNSAFE, lambda match: _escaped(match[0]), text)
+    return re.sub(_UNSAFE, lambda match: _escape_char(match[0]), text)
 
 
 def escape(value: bytes | str) -> str:
@@ -39,15 +39,15 @@ def escape(value: bytes | str) -> str:
         return text
     from unicodedata import category
 
-    text = escape_misleading(text.replace("\\", "\\\\"), _escaped)
+    text = escape_misleading(text.replace("\\", "\\\\"), _escape_char)
     if category(text[0])[0] == "M":  # a terminal would draw it over the edge of the cell
-        return _hex_of(text[0]) + text[1:]
+        return _hex_escape(text[0]) + text[1:]
     return text
 
 
 def printable(value: bytes | str) -> str:
     """Return a whole value for a terminal: lines and tabs are kept, control sequences escaped."""
-    return escape_misleading(_as_text(value), lambda c: c if c in "\t\n" else _hex_of(c))
+    return escape_misleading(_as_text(value), lambda c: c if c in "\t\n" else _hex_escape(c))
 
 
 def json_safe(text: str) -> str:
@@ -66,27 +66,27 @@ def unescape(field: bytes) -> bytes:
         return field
     import re
 
-    def unescaped(match: re.Match[bytes]) -> bytes:
-        word = match[1]
-        if word[:1] == b"x" and len(word) == 3:
-            return bytes([int(word[1:], 16)])
-        if word not in _BYTE_OF:
-            seen = match[0].decode("utf-8", "backslashreplace")
-            raise DataError(f"invalid escape {seen!r} (write a backslash as \\\\)")
-        return _BYTE_OF[word]
+    def replace(match: re.Match[bytes]) -> bytes:
+        code = match[1]
+        if code[:1] == b"x" and len(code) == 3:
+            return bytes([int(code[1:], 16)])
+        if code not in _BYTE_OF:
+            text = match[0].decode("utf-8", "backslashreplace")
+            raise DataError(f"invalid escape {text!r} (write a backslash as \\\\)")
+        return _BYTE_OF[code]
 
-    return re.sub(_ESCAPE, unescaped, field)
+    return re.sub(_ESCAPE, replace, field)
 
 
 def _as_text(value: bytes | str) -> str:
     return value if isinstance(value, str) else value.decode("utf-8", "surrogateescape")
 
 
-def _escaped(char: str) -> str:
-    return _NAMED.get(char) or _hex_of(char)
+def _escape_char(char: str) -> str:
+    return _NAMED_ESCAPES.get(char) or _hex_escape(char)
 
 
-def _hex_of(char: str) -> str:
+def _hex_escape(char: str) -> str:
     """Return the bytes of `char` as escapes.
 
     A stray byte (not UTF-8) stays that byte. Half of a surrogate pair is written as if UTF-8 had a

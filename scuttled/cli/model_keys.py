@@ -14,40 +14,40 @@ LOOKS_THE_SAME = "another key looks the same in a different Unicode normal form"
 
 def existing(client: Client, model: str, keys: tuple[str, ...], *, prefix: bool) -> list[str]:
     """Return the `keys` that exist, sorted; with `prefix` all keys that begin with one of them."""
-    found: set[str] = set()
+    matches: set[str] = set()
     for wanted in keys:
         # The daemon lists more than that if a prefix looks like a pattern, or if the daemon is too
         # old to know escapes. So its answer is filtered.
         pattern = at_least(wanted) if prefix or wanted != escaped(wanted) else wanted
         for key in client.keys(pattern, model=model):
             if key.startswith(wanted) if prefix else key == wanted:
-                found.add(key)
-    return sorted(found)
+                matches.add(key)
+    return sorted(matches)
 
 
 def tally(
     client: Client, model: str, pattern: str, *, depth: int = 0, deleted: bool = False
 ) -> tuple[dict[str, int], int]:
-    """Count the keys that match `pattern`: by name, and in all.
+    """Count the keys that match `pattern`. Returns the counts by group, and the total.
 
-    With a `depth`, the name of a key is its part before that slash, counted after the prefix. With
-    0 there are no names.
+    Keys are grouped by their first `depth` parts after the prefix of the pattern. With a depth of 0
+    there are no groups.
     """
-    folds = Counter[str]()
-    asked: dict[str, Any] = {"model": model, "pattern": pattern, "deleted": deleted}
-    counting = client.stream("tally", depth=depth, **asked)
+    counts = Counter[str]()
+    query: dict[str, Any] = {"model": model, "pattern": pattern, "deleted": deleted}
+    stream = client.stream("tally", depth=depth, **query)
     try:
-        for rows in counting:
+        for rows in stream:
             for row in map(CountRow.of, rows):
-                folds[row.name] += row.keys
-        return folds, (counting.end or {}).get("count", 0)
+                counts[row.name] += row.keys
+        return counts, (stream.end or {}).get("count", 0)
     except UsageError:  # a daemon of an older release does not know this operation
-        found = latest(client.stream("list", **asked), deleted=deleted)
-    below = prefix_of(pattern)
-    for key in [row.key for row in found] if depth else []:
-        parts = key[len(below) :].split("/", depth)
-        folds[below + "/".join(parts[:depth]) + ("/" if len(parts) > depth else "")] += 1
-    return folds, len(found)
+        key_rows = latest(client.stream("list", **query), deleted=deleted)
+    prefix = prefix_of(pattern)
+    for key in [row.key for row in key_rows] if depth else []:
+        parts = key[len(prefix) :].split("/", depth)
+        counts[prefix + "/".join(parts[:depth]) + ("/" if len(parts) > depth else "")] += 1
+    return counts, len(key_rows)
 
 
 def find_other_form(client: Client, model: str, key: str) -> str:
@@ -69,7 +69,7 @@ def find_other_form(client: Client, model: str, key: str) -> str:
 
 
 def find_similar(client: Client, model: str, pattern: str) -> tuple[str, str]:
-    """Return what a pattern that matches no key may have been meant for: a text and a pattern.
+    """Suggest another pattern for one that matches no key. Returns a message and that pattern.
 
     Both are "" if no key is similar.
     """

@@ -43,18 +43,18 @@ def write(data: bytes | str) -> None:
         data = data.encode("utf-8", "surrogateescape")
     if sys.stdout is None:
         raise AnswerLost("cannot write the output: standard output is closed")
-    _answer(sys.stdout.buffer.write, data)
+    _call_stdout(sys.stdout.buffer.write, data)
 
 
 def flush() -> None:
     """Flush the answer, so that a message about it comes after it. Raises as `write` does."""
     if sys.stdout is not None:
-        _answer(sys.stdout.flush)
+        _call_stdout(sys.stdout.flush)
 
 
-def _answer(act: Callable[..., object], *args: bytes) -> None:
+def _call_stdout(method: Callable[..., object], *args: bytes) -> None:
     try:
-        act(*args)
+        method(*args)
     except BrokenPipeError:
         raise
     except OSError as error:
@@ -82,7 +82,14 @@ def plain_line(columns: Iterable[object], unknown: str = "") -> str:
     """
     from scuttled.cli.formatting import field
 
-    texts = (unknown if column in (None, "", b"") else field(_text(column)) for column in columns)
+    texts = []
+    for column in columns:
+        if column in (None, "", b""):
+            texts.append(unknown)
+        elif isinstance(column, bool):
+            texts.append("true" if column else "false")  # as in JSON
+        else:
+            texts.append(field(column if isinstance(column, bytes | str) else f"{column}"))
     return "\t".join(texts) + "\n"
 
 
@@ -91,23 +98,17 @@ def line(sentence: str) -> None:
     write(one_line(sentence) + "\n")
 
 
-def hanging(front: str, sentence: str, indent: int) -> str:
-    """Return a sentence after `front`, which takes `indent` columns.
+def hanging(prefix: str, sentence: str, indent: int) -> str:
+    """Return a sentence after `prefix`, which takes `indent` columns.
 
     On a terminal the sentence is wrapped, and the following lines are indented.
     """
     from textwrap import wrap
 
-    room = max((width() or 1 << 20) - indent, _WRAPPED_WIDTH_MIN)
-    parts = wrap(one_line(sentence), room, break_long_words=False, break_on_hyphens=False)
-    lines = [front + "".join(parts[:1]), *(" " * indent + part for part in parts[1:])]
+    text_width = max((width() or 1 << 20) - indent, _WRAPPED_WIDTH_MIN)
+    parts = wrap(one_line(sentence), text_width, break_long_words=False, break_on_hyphens=False)
+    lines = [prefix + "".join(parts[:1]), *(" " * indent + part for part in parts[1:])]
     return "".join(line.rstrip() + "\n" for line in lines)
-
-
-def _text(value: object) -> bytes | str:
-    if isinstance(value, bool):
-        return "true" if value else "false"  # as in JSON
-    return value if isinstance(value, bytes | str) else f"{value}"
 
 
 def say(text: str) -> None:
@@ -151,17 +152,17 @@ def table(
     """
     from scuttled.cli.formatting import escape
 
-    def fitted(cell: bytes | str) -> str:
+    def prepare(cell: bytes | str) -> str:
         # Cut at once, since it takes long to measure values of many thousand characters.
         return escape(cell) if columns is None else cut(escape(cell), columns)
 
-    escaped = [[fitted(cell) for cell in row] for row in [header, *rows]]
+    escaped = [[prepare(cell) for cell in row] for row in [header, *rows]]
     widths = [max(map(span, cells)) for cells in zip(*escaped, strict=True)]
     if columns is not None:
         if rows and _row_width(widths) > columns:
-            telling = [set(cells[1:]) != {"-"} for cells in zip(*escaped, strict=True)]
-            escaped = [list(compress(row, telling)) for row in escaped]
-            widths = list(compress(widths, telling))
+            has_content = [set(cells[1:]) != {"-"} for cells in zip(*escaped, strict=True)]
+            escaped = [list(compress(row, has_content)) for row in escaped]
+            widths = list(compress(widths, has_content))
         while _row_width(widths) > columns and max(widths) > _CELL_WIDTH_MIN:
             widths[widths.index(max(widths))] -= 1
     lines = []
@@ -169,8 +170,8 @@ def table(
         cells = [pad(cell, size) for cell, size in zip(row, widths, strict=True)]
         cells[-1] = cells[-1].rstrip()
         if styles is not None:
-            shown = ("1",) * len(row) if number == 0 else tuple(styles.get(c) for c in row)
-            cells = [paint(c, style) for c, style in zip(cells, shown, strict=True)]
+            row_styles = ("1",) * len(row) if number == 0 else tuple(styles.get(c) for c in row)
+            cells = [paint(c, style) for c, style in zip(cells, row_styles, strict=True)]
         lines.append((" " * _GAP).join(cells).rstrip() + "\n")
         if number and number <= len(notes):
             indent = " " * _NOTE_INDENT
@@ -183,6 +184,7 @@ def _row_width(widths: Sequence[int]) -> int:
 
 
 def pad(cell: str, size: int) -> str:
+    """Return a cell of exactly `size` columns: cut, or filled with spaces."""
     cell = cut(cell, size)
     return cell + " " * (size - span(cell))
 

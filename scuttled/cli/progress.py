@@ -12,8 +12,8 @@ from scuttled.cli.settings import Settings
 
 S = TypeVar("S", bound=Sized)
 
-_QUIET_S = 0.5  # operations that are shorter show no bar
-_STEP_S = 0.1  # between two changes of the bar
+_DELAY_S = 0.5  # operations that are shorter show no bar
+_INTERVAL_S = 0.1  # between two changes of the bar
 
 
 class Progress:
@@ -22,9 +22,9 @@ class Progress:
     def __init__(self, label: str, length: int, settings: Settings) -> None:
         self._label = label
         self._length = length
-        self._wanted = not settings.quiet and output.is_watched()
-        self._draw_at = time.monotonic() + _QUIET_S  # when the bar is drawn next
-        self._unseen = 0  # units that are done, but not on the bar yet
+        self._is_enabled = not settings.quiet and output.is_watched()
+        self._draw_at = time.monotonic() + _DELAY_S  # when the bar is drawn next
+        self._pending = 0  # units that are done, but not on the bar yet
         self._bar: Any = None
 
     def __enter__(self) -> "Progress":
@@ -32,7 +32,7 @@ class Progress:
 
     def __exit__(self, *_: object) -> None:
         if self._bar is not None:
-            self._bar.update(self._unseen)
+            self._bar.update(self._pending)
             self._bar.__exit__(None, None, None)
 
     def over(self, pieces: Iterable[S]) -> Iterator[S]:
@@ -43,12 +43,12 @@ class Progress:
 
     def advance(self, count: int) -> None:
         """Add `count` units to what is done. May be called for each of a million units."""
-        self._unseen += count
-        if not self._wanted or time.monotonic() < self._draw_at:
+        self._pending += count
+        if not self._is_enabled or time.monotonic() < self._draw_at:
             return
         if self._bar is None:
             bar: Any = click.progressbar(length=self._length, label=self._label, file=sys.stderr)
             self._bar = bar.__enter__()
-        self._bar.update(self._unseen)
-        self._unseen = 0
-        self._draw_at = time.monotonic() + _STEP_S
+        self._bar.update(self._pending)
+        self._pending = 0
+        self._draw_at = time.monotonic() + _INTERVAL_S

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     Cell = str | Callable[[Any], object]
 
 OUTPUTS = ("auto", "table", "plain", "json")
-# Commands that use the model of -m, which all commands accept; and commands that use no daemon, or
-# the one of another machine.
-_OF_A_MODEL = "get set del ls watch emit on call export import verify".split()
-_WITHOUT_DAEMON = ("cert", "help", "install", "invite", "version")
-_SIGNALS = {129: "SIGHUP", 130: "SIGINT", 143: "SIGTERM"}  # by exit code
+# All commands accept -m, but only these use it.
+_MODEL_COMMANDS = "get set del ls watch emit on call export import verify".split()
+# These commands use no daemon, or that of another machine.
+_COMMANDS_WITHOUT_DAEMON = ("cert", "help", "install", "invite", "version")
+_SIGNAL_NAMES = {129: "SIGHUP", 130: "SIGINT", 143: "SIGTERM"}  # by exit code
 ID_CHARS = 8  # characters of a node id, shown after a name that several nodes have
 
 
@@ -44,16 +44,16 @@ def as_typed(hint: str) -> str:
 
     If it is a scuttled command and no scuttled is in the PATH, it gets the path that was typed.
     """
-    program, space, rest = hint.partition(" ")
+    program, space, arguments = hint.partition(" ")
     folders = os.environ.get("PATH", os.defpath).split(":")
-    if program != "scuttled" or any(os.access(f"{each}/scuttled", os.X_OK) for each in folders):
+    if program != "scuttled" or any(os.access(f"{folder}/scuttled", os.X_OK) for folder in folders):
         return hint
     typed = sys.argv[0]
     if typed.endswith("/scuttled"):  # such as .venv/bin/scuttled
         program = join([typed])
     elif typed.endswith("/scuttled/__main__.py"):
         program = join([sys.executable, "-m", "scuttled"])
-    return f"{program}{space}{rest}"
+    return f"{program}{space}{arguments}"
 
 
 class Settings:
@@ -62,8 +62,8 @@ class Settings:
     def __init__(self, environ: Mapping[str, str] | None = None) -> None:
         environ = os.environ if environ is None else environ
         self.environ = environ
-        self._model_of_environment = environ.get("SCUTTLED_MODEL", "").strip()
-        self.named_model = self._model_of_environment  # "" if no model was named
+        self._environment_model = environ.get("SCUTTLED_MODEL", "").strip()
+        self.named_model = self._environment_model  # "" if no model was named
         self.output = environ.get("SCUTTLED_OUTPUT", "").strip() or "auto"
         self.socket: str | None = None
         self.timeout = environ.get("SCUTTLED_TIMEOUT", "").strip()
@@ -130,22 +130,22 @@ class Settings:
             return None
         from scuttled.units import parse_duration
 
-        found = parse_duration(self.timeout)
-        if found <= 0:
+        timeout_s = parse_duration(self.timeout)
+        if timeout_s <= 0:
             raise UsageError(f"invalid timeout {self.timeout!r} (must be more than 0)")
-        return found
+        return timeout_s
 
-    def wait_s(self, default_s: float, most_ms: int = WAIT_MS_MAX) -> float:
+    def wait_s(self, default_s: float, max_ms: int = WAIT_MS_MAX) -> float:
         """Return for how long the daemon is to wait for other nodes: the timeout, or `default_s`.
 
         Raises UsageError if that is more than the daemon accepts.
         """
         wait_s = self.timeout_s or default_s
-        if wait_s * 1000 > most_ms:
+        if wait_s * 1000 > max_ms:
             from scuttled.units import format_duration
 
-            most = format_duration(most_ms / 1000)
-            raise UsageError(f"timeout {self.timeout} is too long here (maximum: {most})")
+            maximum = format_duration(max_ms / 1000)
+            raise UsageError(f"timeout {self.timeout} is too long here (maximum: {maximum})")
         return wait_s
 
     @property
@@ -187,14 +187,14 @@ class Settings:
             return client.request(op, **fields)
 
     def label(self, name: str | None, node: str | None) -> str:
-        """Return how people see a node: by its name, or by its id if the name is unknown.
+        """Return the name of a node for people, or its id if the name is unknown.
 
         The beginning of the id is added if several nodes have the name.
         """
         if not name:
             return node or "-"
-        shared = self._client is not None and name in self._client.namesakes
-        return f"{name} ({node[:ID_CHARS]})" if node and shared else name
+        is_ambiguous = self._client is not None and name in self._client.namesakes
+        return f"{name} ({node[:ID_CHARS]})" if node and is_ambiguous else name
 
     def say(self, text: str) -> None:
         """Write a message to stderr, unless -q is given."""
@@ -212,17 +212,17 @@ class Settings:
 
     def command_with(self, option: str) -> str:
         """Return the current command line with one more option."""
-        end = self._end
+        end = self._options_end
         return join(["scuttled", *self.words[:end], option, *self.words[end:]])
 
-    def command_for(self, word: str, other: str) -> str:
-        """Return the current command line with `other` in place of the argument `word`."""
-        found = [at for at in range(self._end) if self.words[at] == word]
-        at = found[-1] if found else self.words.index(word, self._end)
-        return join(["scuttled", *self.words[:at], other, *self.words[at + 1 :]])
+    def command_for(self, word: str, replacement: str) -> str:
+        """Return the current command line with `replacement` in place of the argument `word`."""
+        indexes = [index for index in range(self._options_end) if self.words[index] == word]
+        index = indexes[-1] if indexes else self.words.index(word, self._options_end)
+        return join(["scuttled", *self.words[:index], replacement, *self.words[index + 1 :]])
 
     @property
-    def _end(self) -> int:
+    def _options_end(self) -> int:
         """Position of the `--` in the command line, or its end."""
         return self.words.index("--") if "--" in self.words else len(self.words)
 
@@ -233,20 +233,21 @@ class Settings:
 
     def with_options(self, hint: str) -> str:
         """Add --socket and -m, if they were given, to a hint that is a scuttled command."""
-        program, _, rest = hint.partition(" ")
-        command = rest.partition(" ")[0]
-        if program != "scuttled" or not command.isalpha() or rest.endswith("--help"):
+        program, _, arguments = hint.partition(" ")
+        command = arguments.partition(" ")[0]
+        if program != "scuttled" or not command.isalpha() or arguments.endswith("--help"):
             return hint
-        given = rest.replace("=", " ").split()
+        words = arguments.replace("=", " ").split()
         options: list[str] = []
-        if self.socket is not None and command not in _WITHOUT_DAEMON and "--socket" not in given:
+        uses_daemon = command not in _COMMANDS_WITHOUT_DAEMON
+        if self.socket is not None and uses_daemon and "--socket" not in words:
             options += ["--socket", self.socket]
-        is_other_model = self.named_model != self._model_of_environment
-        if is_other_model and command in _OF_A_MODEL and not {"-m", "--model"} & set(given):
+        is_other_model = self.named_model != self._environment_model
+        if is_other_model and command in _MODEL_COMMANDS and not {"-m", "--model"} & set(words):
             options += ["-m", self.named_model]
         if not options:
             return hint
-        return f"scuttled {join(options)} {rest}"
+        return f"scuttled {join(options)} {arguments}"
 
     # --- errors, on stderr: as text, or with -j as one JSON object ---
     #
@@ -268,8 +269,8 @@ class Settings:
 
         Otherwise it ends silently: the user sent the signal, or the shell reports it.
         """
-        if code in _SIGNALS and self._wants_json():
-            self.report(ScuttledError(f"ended by {_SIGNALS[code]}", code=code))
+        if code in _SIGNAL_NAMES and self._wants_json():
+            self.report(ScuttledError(f"ended by {_SIGNAL_NAMES[code]}", code=code))
 
     def _wants_json(self) -> bool:
         """Return True if errors are to be JSON, even if the command line could not be parsed."""
@@ -277,7 +278,7 @@ class Settings:
             return True
         return any(
             word == "--json" or (word[:1] == "-" and "j" in word and {*word[1:]} <= {*"jlqv"})
-            for word in self.words[: self._end]
+            for word in self.words[: self._options_end]
         )
 
     # --- answers: a table for people, lines for programs, or with -j one object for each record ---
@@ -307,13 +308,13 @@ class Settings:
         elif self.form == "plain":
             names = columns.split() if isinstance(columns, str) else []
             for record in records:
-                found = columns(record) if callable(columns) else map(record.get, names)
-                joined = (" ".join(each) if isinstance(each, list) else each for each in found)
+                values = columns(record) if callable(columns) else map(record.get, names)
+                joined = (" ".join(value) if isinstance(value, list) else value for value in values)
                 output.write(output.plain_line(joined, unknown))
         else:
             table = output.table(
                 [*cells],
-                [[_cell(record, cell) for cell in cells.values()] for record in records],
+                [[_format_cell(record, cell) for cell in cells.values()] for record in records],
                 columns=None if wide else output.width(),
                 styles=(styles or {}) if self.colored else None,
                 notes=[notes(record) for record in records],
@@ -333,8 +334,8 @@ class Settings:
 
     def check_can_ask(self, what: str, *, yes: bool) -> None:
         """Raise UsageError if there is neither --yes nor a terminal. Called before any work."""
-        person = sys.stdin is not None and sys.stdin.isatty() and output.is_watched()
-        if not (yes or person):
+        is_interactive = sys.stdin is not None and sys.stdin.isatty() and output.is_watched()
+        if not (yes or is_interactive):
             raise UsageError(f"no terminal to ask for confirmation: use --yes to {what}")
 
     def confirm(self, what: str, *, yes: bool) -> None:
@@ -350,7 +351,7 @@ class Settings:
             raise Exit(INTERRUPTED) from None
 
 
-def _cell(record: "Any", cell: "Cell") -> bytes | str:
+def _format_cell(record: "Any", cell: "Cell") -> bytes | str:
     """Return a cell of a table. Numbers are written as 1,204, and an empty field as `-`."""
     value = cell(record) if callable(cell) else record.get(cell)
     if isinstance(value, int):
