@@ -14,16 +14,15 @@ HTTP_PORT = 7961
 ADDRESS_CHARS_MAX = 255  # the limit in a HELLO, and the longest name that DNS allows
 
 INVITATION = "scuttled-A"  # every invitation starts with this
-# A piece of an invitation that does not contain its start: 32 characters or more, as after one line
-# break.
-_PIECE = re.compile(r"(?=.*[a-z])(?=.*[A-Z])[\w-]{32,}|[\w-]{64,}")
+# A later piece of an invitation that a line break has split: 32 characters or more.
+_INVITATION_PIECE = re.compile(r"(?=.*[a-z])(?=.*[A-Z])[\w-]{32,}|[\w-]{64,}")
 
-_FORM = re.compile(
+_HOST_AND_PORT = re.compile(
     r"(?:\[(?P<v6>[^\[\]%]+(?:%[\w.-]+)?)\]|(?P<host>[\w.-]+))(?::(?P<port>[0-9]{1,5}))?"
 )
 
-# Other names make the resolver raise unusual errors.
-_NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?")
+# A valid host name. The resolver raises unusual errors for others.
+_HOST_NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?")
 _NUMBERS = re.compile(r"[0-9.]+")  # not a name: resolvers read 010.0.0.1 as 8.0.0.1
 
 
@@ -46,10 +45,10 @@ def is_of_invitation(*words: str) -> bool:
     logs.
     """
     hosts = [word.strip() for word in words if not word.startswith("unix:")]
-    together = "".join(hosts)
-    if INVITATION in together or together.endswith(INVITATION[:-1]):
+    joined = "".join(hosts)
+    if INVITATION in joined or joined.endswith(INVITATION[:-1]):
         return True
-    return any(_PIECE.fullmatch(host) for host in hosts)
+    return any(_INVITATION_PIECE.fullmatch(host) for host in hosts)
 
 
 def check_no_invitation(*words: str) -> None:
@@ -62,10 +61,9 @@ def check_no_invitation(*words: str) -> None:
 
 
 def parse_address(text: str, default_port: int = PORT) -> Address:
-    """Parse `host[:port]`, `[IPv6][:port]` or `unix:/path`. Port 0 means any free port, for
-    listening only.
+    """Parse `host[:port]`, `[IPv6][:port]` or `unix:/path`. Raises ConfigError.
 
-    Raises ConfigError.
+    Port 0 means any free port, and is for listening only.
     """
     check_no_invitation(text)
     if len(text) > ADDRESS_CHARS_MAX:
@@ -73,17 +71,18 @@ def parse_address(text: str, default_port: int = PORT) -> Address:
             f"address {text[:60]!r}… has {len(text)} characters (at most {ADDRESS_CHARS_MAX})"
         )
     if text.startswith("unix:/"):
-        if not _is_path(text):
+        if not _is_valid_path(text):
             raise ConfigError(f"{text[:300]!r} is not an address: invalid path")
         return Address(text, 0)
-    match = _FORM.fullmatch(text)
+    match = _HOST_AND_PORT.fullmatch(text)
     if match is None or (match["v6"] and not is_ip(match["v6"], 6)):
+        # An IPv6 address needs brackets. Its last number may have been meant as the port.
         host, _, end = text.rpartition(":")
         with_port = [f"[{host}]:{end}"] if is_ip(host, 6) and re.fullmatch("[0-9]+", end) else []
-        whole = [f"[{text}]"] if is_ip(text, 6) else []
-        wanted = " or ".join([*with_port, *whole]) or "host, host:port or [IPv6]:port"
-        raise ConfigError(f"{text!r} is not an address: write {wanted}")
-    if match["host"] and not _NAME.fullmatch(match["host"]):
+        without_port = [f"[{text}]"] if is_ip(text, 6) else []
+        suggestion = " or ".join([*with_port, *without_port]) or "host, host:port or [IPv6]:port"
+        raise ConfigError(f"{text!r} is not an address: write {suggestion}")
+    if match["host"] and not _HOST_NAME.fullmatch(match["host"]):
         message = "each part of a host name has 1 to 63 characters"
         raise ConfigError(f"{text[:300]!r} is not an address: {message}")
     if match["host"] and _NUMBERS.fullmatch(match["host"]) and not is_ip(match["host"], 4):
@@ -103,7 +102,7 @@ def parse_peer(text: str) -> Address:
     return address
 
 
-def _is_path(text: str) -> bool:
+def _is_valid_path(text: str) -> bool:
     """True if a file can have this name, and messages can contain it."""
     try:
         return b"\0" not in text.encode()
@@ -112,8 +111,7 @@ def _is_path(text: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """True if only this machine can use the address `host`. Names are not resolved, except
-    `localhost`."""
+    """True if only this machine can use `host`. No name is resolved, except `localhost`."""
     try:
         return to_ip(host).is_loopback
     except ValueError:

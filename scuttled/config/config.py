@@ -58,58 +58,53 @@ def find_file(environ: Mapping[str, str], named: str | None) -> str | None:
     return next(filter(_may_exist, _default_files(environ)), None)
 
 
-def default_place(field: str, environ: Mapping[str, str]) -> tuple[str, str] | None:
-    """Return value and origin of a setting whose default depends on the machine, or None for
-    others. The directory of the state is "" if there is no home."""
+def machine_default(field: str, environ: Mapping[str, str]) -> tuple[str, str] | None:
+    """Return value and origin of a default that depends on the machine; None for other settings.
+
+    The state directory is "" if the user has no home.
+    """
     if field == "name":
         # The kernel allows any bytes in the name of a machine.
         host = socket.gethostname().partition(".")[0][:LABEL_CHARS_MAX]
         name = "".join(c if c.isprintable() and not c.isspace() else "-" for c in host)
         return name or "node", "default"
     if field == "data":
-        if given := _given_directory(environ, "STATE_DIRECTORY"):
-            return given, "environment STATE_DIRECTORY"
-        return _of_user(platformdirs.user_state_dir), "default"
+        if directory := _systemd_directory(environ, "STATE_DIRECTORY"):
+            return directory, "environment STATE_DIRECTORY"
+        return _user_directory(platformdirs.user_state_dir), "default"
     if field == "socket":
-        return _control_socket(environ)
+        # Clients have to find the socket, so the fallback of platformdirs is not used, which
+        # depends on TMPDIR. They try all of these paths, so one that is not writable is skipped.
+        if directory := _systemd_directory(environ, "RUNTIME_DIRECTORY"):
+            return os.path.join(directory, "control.sock"), "environment RUNTIME_DIRECTORY"
+        runtime = environ.get("XDG_RUNTIME_DIR", "")
+        if _is_usable_runtime_dir(runtime):
+            return os.path.join(runtime, "scuttled", "control.sock"), "default"
+        state = _user_directory(platformdirs.user_state_dir)
+        return os.path.join(state, "run", "control.sock") if state else SYSTEM_SOCKET, "default"
     return None
 
 
 def paths(environ: Mapping[str, str]) -> list[tuple[str, str]]:
     """Return (what, path) for every location that is checked, whether it exists or not."""
     named = environ.get("SCUTTLED_CONFIG", "").strip()
-    found = [("config file", path) for path in ([named] if named else _default_files(environ))]
+    locations = [("config file", path) for path in ([named] if named else _default_files(environ))]
     for what, field in (("data", "data"), ("control socket", "socket")):
-        place = default_place(field, environ)
-        path = environ.get(f"SCUTTLED_{field.upper()}") or (place[0] if place else "")
-        found.append((what, path))
-    return found
+        default = machine_default(field, environ)
+        path = environ.get(f"SCUTTLED_{field.upper()}") or (default[0] if default else "")
+        locations.append((what, path))
+    return locations
 
 
 def _default_files(environ: Mapping[str, str]) -> list[str]:
     """Return the default configuration files in order of precedence."""
-    given = _given_directory(environ, "CONFIGURATION_DIRECTORY")
-    user = _of_user(platformdirs.user_config_dir)
-    files = [os.path.join(directory, FILE_NAME) for directory in (given, user) if directory]
+    systemd = _systemd_directory(environ, "CONFIGURATION_DIRECTORY")
+    user = _user_directory(platformdirs.user_config_dir)
+    files = [os.path.join(directory, FILE_NAME) for directory in (systemd, user) if directory]
     return list(dict.fromkeys([*files, SITE_FILE]))
 
 
-def _control_socket(environ: Mapping[str, str]) -> tuple[str, str]:
-    """Return the default path of the control socket, and its origin.
-
-    Clients have to find it, so the fallback of platformdirs is not used, which depends on TMPDIR.
-    Clients try all of these paths in turn, so one that is not writable can be skipped.
-    """
-    if given := _given_directory(environ, "RUNTIME_DIRECTORY"):
-        return os.path.join(given, "control.sock"), "environment RUNTIME_DIRECTORY"
-    runtime = environ.get("XDG_RUNTIME_DIR", "")
-    if _is_usable(runtime):
-        return os.path.join(runtime, "scuttled", "control.sock"), "default"
-    state = _of_user(platformdirs.user_state_dir)
-    return os.path.join(state, "run", "control.sock") if state else SYSTEM_SOCKET, "default"
-
-
-def _of_user(find: Callable[..., str]) -> str:
+def _user_directory(find: Callable[..., str]) -> str:
     """Return a directory of this user, or "" without a home.
 
     Without one, platformdirs raises, or, before 4.5, returns a path that starts with `~`.
@@ -121,22 +116,24 @@ def _of_user(find: Callable[..., str]) -> str:
     return path if os.path.isabs(path) else ""
 
 
-def _given_directory(environ: Mapping[str, str], variable: str) -> str:
+def _systemd_directory(environ: Mapping[str, str], variable: str) -> str:
     """Return the first directory in a variable that systemd sets for this unit, or ""."""
     return environ.get(variable, "").partition(":")[0]
 
 
-def _is_usable(runtime: str) -> bool:
-    """True if the path is a real directory that only this user can enter, as XDG requires of its
-    runtime directory, and our folder in it can be used or created."""
+def _is_usable_runtime_dir(runtime: str) -> bool:
+    """True if our folder in the XDG runtime directory can be used or created.
+
+    As XDG requires, `runtime` must be a real directory that only this user can enter.
+    """
     try:
         status = os.lstat(runtime)
     except OSError:
         return False
-    ours = status.st_uid == os.getuid() and not stat.S_IMODE(status.st_mode) & 0o077
+    is_private = status.st_uid == os.getuid() and not stat.S_IMODE(status.st_mode) & 0o077
     folder = os.path.join(runtime, "scuttled")
     return (
-        ours
+        is_private
         and stat.S_ISDIR(status.st_mode)
         and os.path.isabs(runtime)
         and os.access(folder if os.path.isdir(folder) else runtime, os.W_OK | os.X_OK)
@@ -153,6 +150,8 @@ def _may_exist(path: str) -> bool:
         return True
     return True
 
+
+# --- loading ---
 
 # An empty value is an error for these. The default could be the state or socket of another daemon.
 _NEVER_EMPTY = ("data", "socket")
@@ -194,20 +193,20 @@ def load(
     if unknown:
         raise TypeError(f"no setting has the flags {sorted(unknown)}")
     path = find_file(environ, file)
-    written = read_file(path) if path else {}
+    from_file = read_file(path) if path else {}
     values: dict[str, Any] = {}
     origins: dict[str, str] = {}
     for setting in SETTINGS:
         # All values are checked, so that every mistake is found. The last one is in force.
-        for origin, value, is_text in _given(setting, environ, flags, written):
+        for origin, value, is_text in _sources(setting, environ, flags, from_file):
             try:
-                read = setting.kind.from_text(str(value)) if is_text else value
-                values[setting.field] = setting.kind.read(read)
+                parsed = setting.kind.from_text(str(value)) if is_text else value
+                values[setting.field] = setting.kind.read(parsed)
             except (ValueError, ScuttledError) as error:
                 raise ConfigError(f"{place_of(origin)}: {setting.path}: {error}") from error
             origins[setting.field] = origin
-        if values[setting.field] == "" and (place := default_place(setting.field, environ)):
-            values[setting.field], origins[setting.field] = place
+        if values[setting.field] == "" and (default := machine_default(setting.field, environ)):
+            values[setting.field], origins[setting.field] = default
 
     if not values["data"] and not values["memory"]:
         raise ConfigError(
@@ -226,22 +225,23 @@ def load(
         # Custom types are known once their modules are imported, when the daemon starts.
         if name not in DATA_TYPES and not values["types"]:
             message = f"{name!r} is not one of {', '.join(DATA_TYPES)}"
-            near = did_you_mean(name, DATA_TYPES)
-            raise ConfigError(f"{place_of(origins['enforce'])}: flow.enforce: {message}{near}")
+            message += did_you_mean(name, DATA_TYPES)
+            raise ConfigError(f"{place_of(origins['enforce'])}: flow.enforce: {message}")
     return Loaded(Config(**values), path, origins)
 
 
-def _given(
+def _sources(
     setting: Setting,
     environ: Mapping[str, str],
     flags: Mapping[str, object],
-    written: Mapping[str, FileSetting],
+    from_file: Mapping[str, FileSetting],
 ) -> Iterator[tuple[str, object, bool]]:
-    """Yield origin and value of each place that sets a setting, in rising order of precedence, and
-    whether the value is text. Raises UsageError for empty text if the default would be dangerous.
+    """Yield (origin, value, is_text) for each source of a setting, lowest precedence first.
+
+    Raises UsageError for empty text if the default would be dangerous.
     """
     yield "default", setting.default, False
-    if entry := written.get(setting.path):
+    if entry := from_file.get(setting.path):
         yield f"file {entry.place}", entry.value, False
     variable = environ.get(setting.variable)
     flag = flags.get(setting.word)
@@ -268,8 +268,10 @@ def place_of(origin: str) -> str:
 
 
 def check_listen(config: Config, *, has_tls: bool) -> None:
-    """Reject plain TCP beyond this machine unless `insecure` is set. Raises ConfigError, or
-    Unavailable if TLS is possible but its packages are not installed."""
+    """Reject plain TCP beyond this machine unless `insecure` is set.
+
+    Raises ConfigError, or Unavailable if TLS is possible but its packages are not installed.
+    """
     if config.insecure:
         return
     if not (has_tls or is_loopback(parse_address(config.listen).host)):

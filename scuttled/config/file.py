@@ -11,13 +11,12 @@ import stat
 import sys
 import tomllib
 from collections import Counter
-from collections.abc import Callable, Iterable
-from functools import partial
+from collections.abc import Iterable
 from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
 
-from scuttled.config.settings import SETTINGS, BadRule, Setting
+from scuttled.config.settings import SETTINGS, BadRule
 from scuttled.errors import ConfigError, did_you_mean
 
 FILE_NAME = "scuttled.toml"
@@ -27,7 +26,7 @@ FIFO_WAIT_S = 5  # time for a writer to appear
 _PACKAGED = Path(__file__).with_name(FILE_NAME)
 _IN_REPOSITORY = Path(__file__).parents[2] / "config" / FILE_NAME
 
-_VALUE_ENDS = ("]", '"""', "'''")  # one of them is where a value of several lines ends
+_VALUE_ENDS = ("]", '"""', "'''")  # a value of several lines ends with one of these
 _SYNTAX_PLACE = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)")
 
 
@@ -51,37 +50,57 @@ def read_file(path: str) -> dict[str, FileSetting]:
     """
     text = _read_text(path)
     sections = _parse(path, text)
-    place = partial(_place, path, _lines(text))
-    found = {}
+    lines = _line_numbers(text)
+
+    def place(section: str, key: str = "", outer: str = "") -> str:
+        """Return `path:line`, or the path alone if the line is unknown.
+
+        A key in an inline table gets the line of its section, or of the `outer` one.
+        """
+        line = lines.get(f"{section}.{key}") or lines.get(section) or lines.get(outer)
+        return f"{path}:{line}" if line else path
+
+    settings = {}
     for section, table in sections.items():
         known = {setting.key: setting for setting in SETTINGS if setting.section == section}
         where = place(section)
         if not known and isinstance(table, dict):
-            meant = did_you_mean(section, {setting.section for setting in SETTINGS})
-            raise ConfigError(f"{where}: unknown section [{section}]{meant}")
+            suggestion = did_you_mean(section, {setting.section for setting in SETTINGS})
+            raise ConfigError(f"{where}: unknown section [{section}]{suggestion}")
         if not known:
-            message = f"key {section!r} is outside of any section{_meant(section, ())}"
+            message = f"key {section!r} is outside of any section{_suggest_key(section, ())}"
             raise ConfigError(f"{where}: {message}")
         if "" in known:
-            _check_rules(place, known[""], table)
-            found[section] = FileSetting(table, where)
+            # The rules of a [[section]] are checked here, where their lines are known.
+            try:
+                known[""].kind.read(table)
+            except BadRule as error:
+                where = place(f"{section}.{error.number}", error.key, section)
+                raise ConfigError(f"{where}: {section}: {error}") from error
+            except ValueError as error:
+                raise ConfigError(f"{where}: {section}: {error}") from error
+            settings[section] = FileSetting(table, where)
             continue
         if not isinstance(table, dict):
             raise ConfigError(f"{where}: {section!r} is a section: write [{section}]")
         for key, value in table.items():
             where = place(section, key)
             if key not in known:
-                message = f"unknown key {key!r} in [{section}]{_meant(key, known)}"
+                message = f"unknown key {key!r} in [{section}]{_suggest_key(key, known)}"
                 raise ConfigError(f"{where}: {message}")
-            found[f"{section}.{key}"] = FileSetting(value, where)
-    return found
+            settings[f"{section}.{key}"] = FileSetting(value, where)
+    return settings
 
 
 def _read_text(path: str) -> str:
     """Return the content of the file. Raises ConfigError."""
+
+    def open_nonblocking(name: str, flags: int) -> int:
+        return os.open(name, flags | os.O_NONBLOCK)
+
     try:
         # A FIFO may have no writer yet. So it is opened without blocking, and read to its end.
-        with open(path, "rb", opener=lambda *how: os.open(how[0], how[1] | os.O_NONBLOCK)) as file:
+        with open(path, "rb", opener=open_nonblocking) as file:
             if stat.S_ISFIFO(os.fstat(file.fileno()).st_mode):
                 poll = select.poll()
                 poll.register(file, select.POLLIN)
@@ -90,7 +109,7 @@ def _read_text(path: str) -> str:
                 os.set_blocking(file.fileno(), True)
             raw = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        hint = _foreign_home(path)
+        hint = _foreign_home_hint(path)
         if not hint and isinstance(error, PermissionError):  # created by root with umask 077
             hint = f"sudo chmod a+r {quote(path)}"
         raise ConfigError(f"{path}: {error.strerror}", hint=hint) from error
@@ -103,7 +122,7 @@ def _read_text(path: str) -> str:
         raise ConfigError(f"{path}:{line}: not UTF-8") from error
 
 
-def _foreign_home(path: str) -> str:
+def _foreign_home_hint(path: str) -> str:
     """Return a hint if HOME belongs to another user, as after `runuser -u`, or ""."""
     home = os.path.expanduser("~")
     try:
@@ -127,30 +146,20 @@ def _parse(path: str, text: str) -> dict[str, object]:
     except RecursionError:
         raise ConfigError(f"{path}: a list or table is nested too deeply") from None
     except ValueError:  # Python's limit on digits, for which tomllib reports no place
-        most = sys.get_int_max_str_digits()
-        raise ConfigError(f"{path}: a number has more than {most} digits") from None
+        limit = sys.get_int_max_str_digits()
+        raise ConfigError(f"{path}: a number has more than {limit} digits") from None
 
 
-def _check_rules(place: Callable[..., str], setting: Setting, tables: object) -> None:
-    """Check the rules of a `[[section]]` here, where their lines are known. Raises ConfigError."""
-    section = setting.section
-    try:
-        setting.kind.read(tables)
-    except BadRule as error:
-        where = place(f"{section}.{error.number}", error.key, section)
-        raise ConfigError(f"{where}: {section}: {error}") from error
-    except ValueError as error:
-        raise ConfigError(f"{place(section)}: {section}: {error}") from error
+def _suggest_key(key: str, known: Iterable[str]) -> str:
+    """Return a correction for an unknown key.
+
+    If another section has that key, it is probably misplaced rather than misspelt.
+    """
+    sections = [setting.section for setting in SETTINGS if setting.key == key]
+    return f": it belongs in [{sections[0]}]" if sections else did_you_mean(key, known)
 
 
-def _meant(key: str, known: Iterable[str]) -> str:
-    """Return a correction for an unknown key. If another section has that key, it is probably
-    misplaced rather than misspelt."""
-    at_home = [setting.section for setting in SETTINGS if setting.key == key]
-    return f": it belongs in [{at_home[0]}]" if at_home else did_you_mean(key, known)
-
-
-def _lines(text: str) -> dict[str, int]:
+def _line_numbers(text: str) -> dict[str, int]:
     """Return the line on which each `section` and each `section.key` begins in valid TOML.
 
     For repeated sections, `[[section]]`, the first one is `section.0`. Statements are parsed one by
@@ -160,39 +169,32 @@ def _lines(text: str) -> dict[str, int]:
     counts: Counter[str] = Counter()
     section = ""
     statement = ""
-    begin = 1
+    first_line = 1
 
-    def note(name: str, value: object) -> None:
-        lines.setdefault(name, begin)
+    def record(name: str, value: object) -> None:
+        lines.setdefault(name, first_line)
         for key, inner in value.items() if isinstance(value, dict) else ():
-            note(f"{name}.{key}", inner)
+            record(f"{name}.{key}", inner)
 
     for number, line in enumerate(text.split("\n"), 1):
         if not statement:
-            begin = number
+            first_line = number
         elif not any(end in line for end in _VALUE_ENDS):
             statement += f"{line}\n"
             continue
         statement += f"{line}\n"
         try:
-            found = tomllib.loads(statement)
+            parsed = tomllib.loads(statement)
         except tomllib.TOMLDecodeError:
             continue  # its value goes on in the next line
-        for key, value in found.items():  # one, or none in a comment
+        for key, value in parsed.items():  # one, or none in a comment
             if not statement.lstrip().startswith("["):
-                note(f"{section}.{key}".lstrip("."), value)
+                record(f"{section}.{key}".lstrip("."), value)
                 continue
-            note(section := key, value)
+            record(section := key, value)
             if isinstance(value, list):
                 section = f"{key}.{counts[key]}"
                 counts[key] += 1
-                note(section, None)
+                record(section, None)
         statement = ""
     return lines
-
-
-def _place(path: str, lines: dict[str, int], section: str, key: str = "", outer: str = "") -> str:
-    """Return `path:line`. A key in an inline table gets the line of its section, or of the `outer`
-    one. If the line is unknown, return the path alone."""
-    line = lines.get(f"{section}.{key}") or lines.get(section) or lines.get(outer)
-    return f"{path}:{line}" if line else path

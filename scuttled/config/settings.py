@@ -65,7 +65,7 @@ def matching(pattern: str, expected: str) -> Read[str]:
 
 
 def list_of(read: Read[T], example: str) -> Read[tuple[T, ...]]:
-    """Return a reader of lists of what `read` takes. Repeated items are dropped."""
+    """Return a reader of lists whose items `read` checks. Repeated items are dropped."""
 
     def read_all(value: object) -> tuple[T, ...]:
         if not isinstance(value, list):
@@ -76,7 +76,7 @@ def list_of(read: Read[T], example: str) -> Read[tuple[T, ...]]:
 
 
 def valid(parse: Callable[[str], object], read: Read[str] = read_text) -> Read[str]:
-    """Return a reader of text that `parse` accepts. What uses the text parses it again."""
+    """Return a reader of text that `parse` accepts. It returns the text, not the parsed value."""
 
     def read_valid(value: object) -> str:
         parse(text := read(value))
@@ -122,9 +122,8 @@ class RenderRule:
         return f"render {self.dest}"
 
     def arguments(self) -> list[str]:
-        """Return the arguments of `scuttled`. The command reports the result of each run as a line
-        of JSON."""
-        given = {
+        """Return the arguments of a `scuttled` command that reports each run as a line of JSON."""
+        values = {
             "--check": self.check,
             "--mode": self.mode,
             "--owner": self.owner,
@@ -132,7 +131,7 @@ class RenderRule:
             "--splay": self.splay,
             "--command-timeout": self.command_timeout,
         }
-        options = [word for name, value in given.items() if value for word in (name, value)]
+        options = [word for name, value in values.items() if value for word in (name, value)]
         if self.backup:
             options.append("--backup")
         run = ["--", *for_sh(self.run)] if self.run else []
@@ -141,8 +140,7 @@ class RenderRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OnRule:
-    """A command that runs for each change of some keys, or for each event with one of some
-    names."""
+    """A command that runs for each change of `keys`, or for each of the named `events`."""
 
     run: str
     keys: tuple[str, ...] = ()
@@ -154,14 +152,16 @@ class OnRule:
         return f"on {' '.join(self.keys or self.events)}"
 
     def arguments(self, cursor_file: str) -> list[str]:
-        """Return the arguments of `scuttled`. `cursor_file` is "" if the position is not saved. The
-        command reports long runs as a line of JSON."""
+        """Return the arguments of a `scuttled` command that reports long runs as a line of JSON.
+
+        `cursor_file` is "" if the position is not saved.
+        """
         names = [f"\\{name}" if name.startswith("-") else name for name in self.keys + self.events]
         model = ["-m", self.model] if self.model else []
-        noted = ["--cursor-file", cursor_file] if cursor_file else []
-        verb = ["watch"] if self.keys else ["on", *(["--from-now"] if noted else [])]
+        cursor = ["--cursor-file", cursor_file] if cursor_file else []
+        verb = ["watch"] if self.keys else ["on", *(["--from-now"] if cursor else [])]
         limit = ["--command-timeout", self.command_timeout] if self.command_timeout else []
-        return ["-j", *model, *verb, *noted, *limit, *names, "--", *for_sh(self.run)]
+        return ["-j", *model, *verb, *cursor, *limit, *names, "--", *for_sh(self.run)]
 
 
 def for_sh(command: str) -> list[str]:
@@ -172,64 +172,65 @@ def for_sh(command: str) -> list[str]:
 Rule = TypeVar("Rule", RenderRule, OnRule)
 
 
-def _renders(value: object) -> tuple[RenderRule, ...]:
+def _read_render_rules(value: object) -> tuple[RenderRule, ...]:
     """Return the valid `[[render]]` rules. Raises BadRule, ValueError."""
-    rules = _rules(RenderRule, value, "render")
+    rules = _read_rules(RenderRule, value, "render")
     for number, rule in enumerate(rules):
         if rule.dest in [other.dest for other in rules[:number]]:
             raise BadRule(f"{rule.dest!r} is also the dest of another [[render]]", number, "dest")
     return rules
 
 
-def _ons(value: object) -> tuple[OnRule, ...]:
+def _read_on_rules(value: object) -> tuple[OnRule, ...]:
     """Return the valid `[[on]]` rules. Raises BadRule, ValueError."""
-    rules = _rules(OnRule, value, "on")
+    rules = _read_rules(OnRule, value, "on")
     for number, rule in enumerate(rules):
         if bool(rule.keys) == bool(rule.events):
             raise BadRule('set either keys = ["svc/"] or events = ["deployed"]', number)
     return rules
 
 
-def _rules(kind: type[Rule], value: object, section: str) -> tuple[Rule, ...]:
+def _read_rules(kind: type[Rule], value: object, section: str) -> tuple[Rule, ...]:
     """Return the valid rules of one kind. Raises BadRule, ValueError."""
     if not isinstance(value, list):
         raise ValueError(f"expected a list of tables: write [[{section}]]")
     if len(value) > RULES_MAX:
         raise BadRule(f"too many rules: {len(value)} (allowed: at most {RULES_MAX})", RULES_MAX)
-    known = {each.name: each.default for each in fields(kind)}
+    defaults = {rule_field.name: rule_field.default for rule_field in fields(kind)}
     rules = []
     for number, table in enumerate(value):
         if not isinstance(table, Mapping):
             raise BadRule(f"{toml(table):.80} is not a table: write [[{section}]]", number)
-        found: dict[str, Any] = {}
-        for key, given in table.items():
-            if key not in known:
-                raise BadRule(f"unknown key {key!r}{did_you_mean(key, known)}", number, key)
+        values: dict[str, Any] = {}
+        for key, raw in table.items():
+            if key not in defaults:
+                raise BadRule(f"unknown key {key!r}{did_you_mean(key, defaults)}", number, key)
             try:
-                found[key] = _OF_RULES.get(key, _text)(given)
+                values[key] = _RULE_READERS.get(key, _read_nonempty)(raw)
             except (ValueError, UsageError) as error:
                 raise BadRule(f"{key}: {error}", number, key) from None
-        for name, default in known.items():
-            if default is MISSING and name not in found:
+        for name, default in defaults.items():
+            if default is MISSING and name not in values:
                 raise BadRule(f"missing key {name!r}", number)
-        rules.append(kind(**found))
+        rules.append(kind(**values))
     return tuple(rules)
 
 
-def _text(value: object) -> str:
-    if not read_text(value).strip() or "\0" in read_text(value):
+def _read_nonempty(value: object) -> str:
+    text = read_text(value)
+    if not text.strip() or "\0" in text:
         raise ValueError(f"{toml(value):.80} is not a non-empty string")
-    return read_text(value)
+    return text
 
 
-def _texts(value: object) -> tuple[str, ...]:
+def _read_nonempty_list(value: object) -> tuple[str, ...]:
     if value == []:
         raise ValueError('the list is empty: write it like ["svc/"]')
-    return list_of(_text, '["svc/"]')(value)
+    return list_of(_read_nonempty, '["svc/"]')(value)
 
 
-def _rule_path(value: object) -> str:
-    path = os.path.expanduser(_text(value))
+def _read_rule_path(value: object) -> str:
+    path = os.path.expanduser(_read_nonempty(value))
     if not os.path.isabs(path):
         raise ValueError(f"{path!r:.80} is not an absolute path")
     return os.path.normpath(path)
@@ -243,33 +244,37 @@ def parse_mode(text: str) -> int:
 
 
 def parse_settle(text: str) -> tuple[float, float]:
-    """Parse `200ms:2s`: how long there must be no change, and the longest delay until then. Return
-    both in seconds. Raises UsageError."""
-    quiet, colon, most = text.partition(":")
+    """Parse `200ms:2s`: how long there must be no change, and the longest delay until then.
+
+    Returns both in seconds. Raises UsageError.
+    """
+    quiet, colon, maximum = text.partition(":")
     quiet_s = parse_duration(quiet)
-    most_s = parse_duration(most) if colon else SETTLE_TIMES * quiet_s
-    if most_s < quiet_s:
-        raise UsageError(f"{text!r:.40}: maximum {most} is shorter than {quiet}")
-    return quiet_s, most_s
+    max_s = parse_duration(maximum) if colon else SETTLE_TIMES * quiet_s
+    if max_s < quiet_s:
+        raise UsageError(f"{text!r:.40}: maximum {maximum} is shorter than {quiet}")
+    return quiet_s, max_s
 
 
-# Keys that are not here are read by `_text`.
-_OF_RULES: dict[str, Read[object]] = {
-    "template": _rule_path,
-    "dest": _rule_path,
-    "mode": valid(parse_mode, _text),
+# Keys that are not here are read by `_read_nonempty`.
+_RULE_READERS: dict[str, Read[object]] = {
+    "template": _read_rule_path,
+    "dest": _read_rule_path,
+    "mode": valid(parse_mode, _read_nonempty),
     "backup": read_switch,
-    "settle": valid(parse_settle, _text),
-    "splay": valid(parse_duration, _text),
-    "command_timeout": valid(parse_duration, _text),
-    "keys": _texts,
-    "events": _texts,
+    "settle": valid(parse_settle, _read_nonempty),
+    "splay": valid(parse_duration, _read_nonempty),
+    "command_timeout": valid(parse_duration, _read_nonempty),
+    "keys": _read_nonempty_list,
+    "events": _read_nonempty_list,
 }
 
 
 def _rules_from_text(text: str) -> object:
-    """Parse rules from an environment variable: JSON, such as [{"events": ["deployed"], "run":
-    "restart-web"}]. Raises ValueError."""
+    """Parse rules from an environment variable. Raises ValueError.
+
+    They are JSON, such as [{"events": ["deployed"], "run": "restart-web"}].
+    """
     try:
         return json.loads(text)
     except (ValueError, RecursionError):
@@ -280,9 +285,9 @@ def _rules_to_toml(rules: tuple[RenderRule | OnRule, ...]) -> list[dict[str, obj
     """Return the rules as tables, without default values."""
     return [
         {
-            each.name: list(value) if isinstance(value, tuple) else value
-            for each in fields(rule)
-            if (value := getattr(rule, each.name)) != each.default
+            rule_field.name: list(value) if isinstance(value, tuple) else value
+            for rule_field in fields(rule)
+            if (value := getattr(rule, rule_field.name)) != rule_field.default
         }
         for rule in rules
     ]
@@ -322,7 +327,7 @@ def _list(read: Read[str], example: str) -> Kind:
 # --- words and switches ---
 
 
-def _label(value: object) -> str:
+def _read_label(value: object) -> str:
     text = read_text(value)
     if len(text) > LABEL_CHARS_MAX or any(map(str.isspace, text)) or one_line(text) != text:
         allowed = f"at most {LABEL_CHARS_MAX} printable characters, no spaces"
@@ -330,8 +335,8 @@ def _label(value: object) -> str:
     return text
 
 
-def _cluster(value: object) -> str:
-    if not (name := _label(value)):
+def _read_cluster(value: object) -> str:
+    if not (name := _read_label(value)):
         raise ValueError("the name of a cluster can't be empty")
     return name
 
@@ -364,12 +369,12 @@ HOSTS = _list(
 )
 
 ANY_SIGNED = "any-signed"
-_trusted = list_of(
+_read_trusted = list_of(
     matching("[0-9a-f]{16}", "a node id: expected 16 hexadecimal digits"),
     f'["0123456789abcdef"], or "{ANY_SIGNED}"',
 )
 TRUST = Kind(
-    lambda value: () if value == ANY_SIGNED else _trusted(value),
+    lambda value: () if value == ANY_SIGNED else _read_trusted(value),
     lambda text: text if text == ANY_SIGNED else _split(text),
     lambda nodes: list(nodes) or ANY_SIGNED,
 )
@@ -378,9 +383,8 @@ TRUST = Kind(
 # --- paths ---
 
 
-def _path(value: object) -> str:
-    """Return an absolute path. With a relative one, the state would depend on the directory in
-    which the daemon is started."""
+def _read_path(value: object) -> str:
+    """Read an absolute path. A relative one would depend on where the daemon is started."""
     path = os.path.expanduser(read_text(value))
     if (path and not os.path.isabs(path)) or "\0" in path:
         raise ValueError(f"{path!r} is not an absolute path")
@@ -388,8 +392,7 @@ def _path(value: object) -> str:
 
 
 def _path_from_text(text: str) -> str:
-    """Return the absolute path. On a command line, a path is relative to the working directory, as
-    usual."""
+    """Return the absolute path. On a command line, a path is relative to the working directory."""
     path = os.path.expanduser(text)
     try:
         return os.path.abspath(path)
@@ -399,34 +402,34 @@ def _path_from_text(text: str) -> str:
         ) from None
 
 
-def _file(value: object) -> str:
+def _read_file(value: object) -> str:
     text = read_text(value)
     if not text.startswith(CREDENTIAL):
-        return _path(text)
+        return _read_path(text)
     if not re.fullmatch(r"[\w.@-]{1,255}", text.removeprefix(CREDENTIAL)):
         raise ValueError(f"{text!r} is not a systemd credential: write it like credential:NAME")
     return text
 
 
-PATH = Kind(_path, _path_from_text, str)
-FILE = Kind(_file, lambda text: text if text.startswith(CREDENTIAL) else _path_from_text(text))
+PATH = Kind(_read_path, _path_from_text, str)
+FILE = Kind(_read_file, lambda text: text if text.startswith(CREDENTIAL) else _path_from_text(text))
 
 
 # --- addresses ---
 
 
-def _peers(value: object) -> tuple[str, ...]:
-    given = value if isinstance(value, list) else [value]
-    check_no_invitation(*(peer for peer in given if isinstance(peer, str)))
+def _read_peers(value: object) -> tuple[str, ...]:
+    peers = value if isinstance(value, list) else [value]
+    check_no_invitation(*(peer for peer in peers if isinstance(peer, str)))
     return list_of(valid(parse_peer), '["db1", "db2:7960"]')(value)
 
 
-def _http(value: object) -> str:
+def _read_http(value: object) -> str:
     """Return an address with its port. The default port is that of HTTP, not that of gossip."""
     return str(parse_address(read_text(value), HTTP_PORT))
 
 
-def _bridge(value: object) -> str:
+def _read_bridge(value: object) -> str:
     text = read_text(value)
     address, _, model = text.partition("=")
     if not model:
@@ -440,17 +443,17 @@ def _bridges_from_text(text: str) -> list[str]:
     return [part.strip() for part in re.split(r",(?![^{]*\})", text) if part.strip()]
 
 
-BRIDGES = Kind(list_of(_bridge, '["127.0.0.1:7000=default"]'), _bridges_from_text, list)
+BRIDGES = Kind(list_of(_read_bridge, '["127.0.0.1:7000=default"]'), _bridges_from_text, list)
 
 
 # --- numbers with a unit ---
 
 
-def _mode(value: object) -> int:
+def _read_mode(value: object) -> int:
     return parse_mode(read_text(value, 'a file mode: write it like "0660"'))
 
 
-def _duration(value: object) -> float:
+def _read_duration(value: object) -> float:
     text = read_text(value, 'a duration: write it like "500ms" or "60s"')
     if (seconds := parse_duration(text)) <= 0:
         raise ValueError(f"duration {text!r} is too short (allowed: more than 0)")
@@ -462,11 +465,11 @@ def _duration_to_toml(seconds: float) -> str:
     return f"{Decimal(repr(seconds)).normalize():f}s"
 
 
-def _size(value: object) -> int:
+def _read_size(value: object) -> int:
     text = read_text(value, 'a size: write it like "500MB" or "2GB"')
     if (count := parse_size(text)) < SIZE_MIN:
-        least = _size_to_toml(SIZE_MIN)
-        raise ValueError(f"size {text!r} is too small (allowed: at least {least})")
+        minimum = _size_to_toml(SIZE_MIN)
+        raise ValueError(f"size {text!r} is too small (allowed: at least {minimum})")
     return count
 
 
@@ -477,7 +480,7 @@ def _size_to_toml(count: int) -> str:
     return f"{count}B"
 
 
-def _links(value: object) -> int:
+def _read_links(value: object) -> int:
     if value == ONLY_CONFIGURED:
         return 0
     if type(value) is not int or not LINKS_MIN <= value <= LINKS_MAX:
@@ -490,18 +493,18 @@ def _links_from_text(text: str) -> object:
     return int(text) if re.fullmatch("[0-9]{1,9}", text) else text.lower()
 
 
-DURATION = Kind(_duration, to_toml=_duration_to_toml)
+DURATION = Kind(_read_duration, to_toml=_duration_to_toml)
 
 
 # --- the settings ---
 
 
-def _setting(path: str, kind: Kind, default: object, *, is_found: bool = False) -> Any:
+def _setting(path: str, kind: Kind, default: object, *, per_machine: bool = False) -> Any:
     """Return a field of Config for the key `path` of the file. `default` is a TOML value.
 
-    With `is_found` there is no default value: it depends on the machine (see `locations`).
+    With `per_machine` the field has no default: `config.machine_default` finds it.
     """
-    value = MISSING if is_found else kind.read(default)
+    value = MISSING if per_machine else kind.read(default)
     return field(default=value, metadata={"path": path, "kind": kind, "default": default})
 
 
@@ -509,11 +512,11 @@ def _setting(path: str, kind: Kind, default: object, *, is_found: bool = False) 
 class Config:
     """All settings with their final values; defaults that depend on the machine are resolved."""
 
-    name: str = _setting("node.name", Kind(_label), "", is_found=True)
-    data: Path = _setting("node.data", PATH, "", is_found=True)
+    name: str = _setting("node.name", Kind(_read_label), "", per_machine=True)
+    data: Path = _setting("node.data", PATH, "", per_machine=True)
     types: tuple[str, ...] = _setting("node.types", TYPES, [])
-    cluster: str = _setting("cluster.name", Kind(_cluster), "default")
-    peers: tuple[str, ...] = _setting("cluster.peers", Kind(_peers, _split, list), [])
+    cluster: str = _setting("cluster.name", Kind(_read_cluster), "default")
+    peers: tuple[str, ...] = _setting("cluster.peers", Kind(_read_peers, _split, list), [])
     forget_after_s: float = _setting("cluster.forget_after", DURATION, "7d")
     keep_deleted_s: float = _setting("cluster.keep_deleted", DURATION, "60s")
     rejoin: str = _setting("cluster.rejoin", _choice("own", "all", "none"), "own")
@@ -523,7 +526,9 @@ class Config:
     )
     # Wanted links; 0: only to configured peers.
     links: int = _setting(
-        "gossip.links", Kind(_links, _links_from_text, lambda links: links or ONLY_CONFIGURED), 5
+        "gossip.links",
+        Kind(_read_links, _links_from_text, lambda links: links or ONLY_CONFIGURED),
+        5,
     )
     insecure: bool = _setting("gossip.insecure", SWITCH, False)
     max_clock_skew_s: float = _setting("gossip.max_clock_skew", DURATION, "60s")
@@ -533,9 +538,9 @@ class Config:
     memory: bool = _setting("storage.memory", SWITCH, False)
     sync: str = _setting("storage.sync", _choice("off", "normal", "full"), "normal")
     # Bytes of memory for keys.
-    max_size: int = _setting("storage.max_size", Kind(_size, to_toml=_size_to_toml), "1GB")
-    socket: str = _setting("control.socket", PATH, "", is_found=True)
-    socket_mode: int = _setting("control.mode", Kind(_mode, to_toml="{:04o}".format), "0660")
+    max_size: int = _setting("storage.max_size", Kind(_read_size, to_toml=_size_to_toml), "1GB")
+    socket: str = _setting("control.socket", PATH, "", per_machine=True)
+    socket_mode: int = _setting("control.mode", Kind(_read_mode, to_toml="{:04o}".format), "0660")
     socket_group: str = _setting("control.group", Kind(read_text), "")
     read_only: tuple[str, ...] = _setting("control.read_only", USERS, [])
     sign: bool = _setting("security.sign", SWITCH, False)
@@ -545,7 +550,9 @@ class Config:
     tls_cert: str = _setting("tls.cert", FILE, "")
     tls_key: str = _setting("tls.key", FILE, "")
     verify_names: bool = _setting("tls.verify_names", SWITCH, False)
-    http: tuple[str, ...] = _setting("http.listen", _list(_http, f'["127.0.0.1:{HTTP_PORT}"]'), [])
+    http: tuple[str, ...] = _setting(
+        "http.listen", _list(_read_http, f'["127.0.0.1:{HTTP_PORT}"]'), []
+    )
     http_write: bool = _setting("http.write", SWITCH, False)
     http_hosts: tuple[str, ...] = _setting("http.hosts", HOSTS, [])
     http_token: str = _setting("http.token", FILE, "")
@@ -553,9 +560,11 @@ class Config:
     npm_connect: tuple[str, ...] = _setting("npm.connect", BRIDGES, [])
     # Sections that are one setting each: [[render]] and [[on]].
     render: tuple[RenderRule, ...] = _setting(
-        "render", Kind(_renders, _rules_from_text, _rules_to_toml), []
+        "render", Kind(_read_render_rules, _rules_from_text, _rules_to_toml), []
     )
-    on: tuple[OnRule, ...] = _setting("on", Kind(_ons, _rules_from_text, _rules_to_toml), [])
+    on: tuple[OnRule, ...] = _setting(
+        "on", Kind(_read_on_rules, _rules_from_text, _rules_to_toml), []
+    )
     log_level: str = _setting("log.level", _choice(*LOG_LEVELS), "info")
     log_format: str = _setting("log.format", _choice("auto", "text", "journal", "json"), "auto")
 
@@ -591,4 +600,4 @@ class Setting(NamedTuple):
         return "SCUTTLED_" + self.word.upper()
 
 
-SETTINGS = tuple(Setting(found.name, **found.metadata) for found in fields(Config))
+SETTINGS = tuple(Setting(entry.name, **entry.metadata) for entry in fields(Config))
