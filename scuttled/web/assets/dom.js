@@ -2,40 +2,40 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 
-export const at = (id) => document.getElementById(id);
+export const byId = (id) => document.getElementById(id);
 
-export function make(tag, className = "", text = "") {
-  const made = document.createElement(tag);
-  if (className) made.className = className;
-  if (text) made.textContent = text;
-  return made;
+export function htmlElement(tag, className = "", text = "") {
+  const element = document.createElement(tag);
+  if (className) element.className = className;
+  if (text) element.textContent = text;
+  return element;
 }
 
-export const draw = (tag) => document.createElementNS(SVG, tag);
+export const svgElement = (tag) => document.createElementNS(SVG, tag);
 
-export function say(element, text) {
+export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-export function look(element, className) {
+export function setClass(element, className) {
   if (element.getAttribute("class") !== className) element.setAttribute("class", className);
 }
 
-export function set(element, attributes) {
+export function setAttrs(element, attributes) {
   for (const [name, value] of Object.entries(attributes)) {
     if (element.getAttribute(name) !== String(value)) element.setAttribute(name, value);
   }
 }
 
-// Gives `parent` one child for each thing. Existing children are reused, which keeps the focus and saves memory.
-export function fill(parent, things, create, update) {
-  while (parent.childElementCount > things.length) parent.lastElementChild.remove();
-  while (parent.childElementCount < things.length) parent.append(create());
-  things.forEach((thing, index) => update(parent.children[index], thing));
+// Gives `parent` one child for each item. Existing children are reused, which keeps the focus and saves memory.
+export function syncChildren(parent, items, create, update) {
+  while (parent.childElementCount > items.length) parent.lastElementChild.remove();
+  while (parent.childElementCount < items.length) parent.append(create());
+  items.forEach((item, index) => update(parent.children[index], item));
 }
 
 // Returns a function that calls `work` soon, at most once every `pause` ms however often it is called.
-export function calmly(work, pause) {
+export function throttle(work, pause) {
   let timer = 0;
   return () => {
     timer ||= setTimeout(() => {

@@ -3,12 +3,12 @@
 const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ud800-\udfff]/gu;
 
 // Escapes characters that are invisible or change the direction of text, so that no text can imitate another.
-export const seen = (text) =>
+export const escaped = (text) =>
   text.replace(UNSEEN, (char) => `\\u${char.codePointAt(0).toString(16).padStart(4, "0")}`);
 
 export const count = (number) => number.toLocaleString("en");
 
-export const many = (number, one, more = `${one}s`) => `${count(number)} ${number === 1 ? one : more}`;
+export const plural = (number, one, more = `${one}s`) => `${count(number)} ${number === 1 ? one : more}`;
 
 export function age(ms) {
   const s = Math.max(0, Math.round(ms / 1000));
@@ -27,9 +27,9 @@ export function size(bytes) {
 export const clock = (ms) => new Date(ms).toTimeString().slice(0, 8);
 
 // Returns a value on one line, or in full if `whole`, with JSON indented.
-export function shown(row, whole = false) {
+export function formatValue(row, whole = false) {
   if (row.value_b64 !== undefined) return `(bytes) ${whole ? row.value_b64 : row.value_b64.slice(0, 60)}`;
   if (row.value === undefined) return "";
   const text = row.kind === "json" ? JSON.stringify(row.value, null, whole ? 2 : 0) : row.value;
-  return seen(whole ? text : text.slice(0, 200).replace(/\s+/g, " "));
+  return escaped(whole ? text : text.slice(0, 200).replace(/\s+/g, " "));
 }
