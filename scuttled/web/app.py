@@ -48,16 +48,16 @@ Handler = Callable[[Request, Client], Awaitable[Answer]]
 async def respond(request: Request, client: Client, metrics: Handler) -> Answer:
     """Return the answer to a request that is allowed. `metrics` handles /metrics."""
     path = request.path
-    find = metrics if path == "/metrics" else PATHS.get(path)
+    get_handler = metrics if path == "/metrics" else PATHS.get(path)
     handlers: dict[str, Handler] = {}
-    if find is None and path.startswith("/v1/"):
+    if get_handler is None and path.startswith("/v1/"):
         model, key = model_and_key(path)
-        find = get_key if key else list_keys if model else None
+        get_handler = get_key if key else list_keys if model else None
         handlers = {"PUT": put_key, "DELETE": delete_key} if key else {}
     try:
-        if find is None:
+        if get_handler is None:
             raise HttpError(404, f"path {path!r:.200} does not exist")
-        handlers |= {"GET": find, "HEAD": find}
+        handlers |= {"GET": get_handler, "HEAD": get_handler}
         if request.method not in handlers:
             allowed = ", ".join(sorted(handlers))
             raise HttpError(405, f"{path:.200} does not support {request.method}", allow=allowed)
@@ -80,7 +80,7 @@ KINDS = {TEXT: "text", JSON: "json", BYTES: "bytes"}
 TYPES = {"text": f"{TEXT}; charset=utf-8", "json": JSON, "bytes": BYTES}
 
 TTL_MS_MAX = round(SECONDS_MAX * 1000)
-ANSWER_MS = 5000  # default time for other members to have a write
+WAIT_MS = 5000  # default time for other members to have a write
 TIMEOUT_MS_MAX = 3_600_000  # limit for that time; the write occupies the connection meanwhile
 # Additional time for the daemon's answer: its error explains the delay better than ours.
 MARGIN_S = 2.0
@@ -100,24 +100,24 @@ async def get_key(request: Request, client: Client) -> Answer:
     """Return the value unchanged, with its revision as the ETag."""
     request.query()
     model, key = model_and_key(request.path)
-    found = await client.request("get", model=model, key=key)
-    headers = {"etag": f'"{found["rev"]}"'}
-    unmet = unmet_condition(request.headers, found["rev"])
+    entry = await client.request("get", model=model, key=key)
+    headers = {"etag": f'"{entry["rev"]}"'}
+    unmet = unmet_condition(request.headers, entry["rev"])
     if unmet == "If-None-Match":
         return Answer(status=304, headers=headers)
     if unmet:
-        return _precondition_failed(key, unmet, found["rev"])
-    return Answer(found["value"], TYPES[found["kind"]], headers=headers)
+        return _precondition_failed(key, unmet, entry["rev"])
+    return Answer(entry["value"], TYPES[entry["kind"]], headers=headers)
 
 
 async def put_key(request: Request, client: Client) -> Answer:
     """Set a key."""
-    given = request.query("ttl", "wait", "timeout")
-    kind, value = _value(request)
+    query = request.query("ttl", "wait", "timeout")
+    kind, value = _read_value(request)
     fields: dict[str, Any] = {"kind": kind, "value": value}
-    if ttl_ms := duration_ms(given, "ttl", TTL_MS_MAX):
+    if ttl_ms := duration_ms(query, "ttl", TTL_MS_MAX):
         fields["ttl_ms"] = ttl_ms
-    return await _write(request, client, "set", given, fields)
+    return await _write(request, client, "set", query, fields)
 
 
 async def delete_key(request: Request, client: Client) -> Answer:
@@ -126,16 +126,17 @@ async def delete_key(request: Request, client: Client) -> Answer:
 
 
 async def _write(
-    request: Request, client: Client, op: str, given: Mapping[str, str], fields: dict[str, Any]
+    request: Request, client: Client, op: str, query: Mapping[str, str], fields: dict[str, Any]
 ) -> Answer:
-    """Carry out `set` or `del`. A condition of the request that does not hold is answered with
-    412."""
+    """Run `set` or `del`. The answer is 412 if a condition of the request does not hold."""
     model, key = model_and_key(request.path)
     fields |= {"key": key} if op == "set" else {"keys": [key]}
-    timeout_ms = duration_ms(given, "timeout", TIMEOUT_MS_MAX) or ANSWER_MS
-    if (wait := given.get("wait")) is not None:  # a number, `majority` or `all`
+    timeout_ms = duration_ms(query, "timeout", TIMEOUT_MS_MAX) or WAIT_MS
+    if (wait := query.get("wait")) is not None:  # a number, `majority` or `all`
         fields["wait"] = int(wait) if re.fullmatch("[0-9]{1,8}", wait) else wait
         fields["wait_ms"] = timeout_ms
+
+    # The condition is checked here. The daemon then writes only if the key has not changed since.
     rev = ""
     if "if-match" in request.headers or "if-none-match" in request.headers:
         check_name(model)
@@ -149,21 +150,25 @@ async def _write(
             fields["if_rev"] = rev
         elif op == "set":
             fields["if_absent"] = True
+
+    wait_s = timeout_ms / 1000 + MARGIN_S
     try:
-        done = await client.request(op, wait_s=timeout_ms / 1000 + MARGIN_S, model=model, **fields)
+        result = await client.request(op, wait_s=wait_s, model=model, **fields)
     except Refused as error:
-        return answer_to(error, no=412 if rev or op == "set" else 404)
-    if op == "del" and not done["count"]:
+        return answer_to(error, refused_status=412 if rev or op == "set" else 404)
+    if op == "del" and not result["count"]:
         return error_answer(404, f"no key '{key:.200}' in model {model}", code=1)
-    answer = json_answer(done)
+    answer = json_answer(result)
     if op == "set":
-        answer.headers["etag"] = f'"{done["rev"]}"'
+        answer.headers["etag"] = f'"{result["rev"]}"'
     return answer
 
 
-def _value(request: Request) -> tuple[str, bytes]:
-    """Return kind and bytes of the value in the body. Raises HttpError if the headers say that the
-    body is encoded, or is only a part of the value."""
+def _read_value(request: Request) -> tuple[str, bytes]:
+    """Return kind and bytes of the value in the body.
+
+    Raises HttpError if the headers say that the body is encoded, or is only a part of the value.
+    """
     content_type = request.headers.get("content-type", "")
     media_type, _, parameters = content_type.partition(";")
     kind = KINDS.get(media_type.strip().lower())
@@ -193,8 +198,7 @@ _TAG = re.compile(r'(?:W/)?"[^"]*"')
 
 
 def unmet_condition(headers: Mapping[str, str], rev: str) -> str:
-    """Return the name of the header whose condition a key at `rev` does not meet, or "" if it meets
-    all.
+    """Return the name of the header whose condition fails for a key at `rev`, or "" if none does.
 
     `rev` is "" for a key that does not exist. Raises UsageError for an invalid entity tag.
     """
@@ -217,20 +221,20 @@ def unmet_condition(headers: Mapping[str, str], rev: str) -> str:
 
 def _precondition_failed(key: str, header: str, rev: str) -> Answer:
     """Return the answer 412 for a condition that a key at `rev` does not meet."""
-    seen = f"is at rev {rev}" if rev else "does not exist"
-    return error_answer(412, f"{header} failed: {key:.200} {seen}", code=1)
+    state = f"is at rev {rev}" if rev else "does not exist"
+    return error_answer(412, f"{header} failed: {key:.200} {state}", code=1)
 
 
 async def list_keys(request: Request, client: Client) -> Answer:
     """List keys in order of arrival, one JSON object per line."""
-    given = request.query("prefix", "values", "deleted")
-    prefix = given.get("prefix", "")
+    query = request.query("prefix", "values", "deleted")
+    prefix = query.get("prefix", "")
     stream = client.stream(
         "list",
         model=model_and_key(request.path)[0],
         pattern=re.sub(r"[*?\\]", r"\\\g<0>", prefix) + "*" if prefix else "",
-        values=switch(given, "values", default=True),
-        deleted=switch(given, "deleted"),
+        values=switch(query, "values", default=True),
+        deleted=switch(query, "deleted"),
     )
     first = await anext(stream, None)  # an error has to be known before the answer begins
 
@@ -238,7 +242,7 @@ async def list_keys(request: Request, client: Client) -> Answer:
         rows = first
         while rows is not None:
             objects = ({"v": 1, **key_fields(KeyRow.of(row))} for row in rows)
-            yield "".join([f"{to_json(each)}\n" for each in objects]).encode()
+            yield "".join([f"{to_json(fields)}\n" for fields in objects]).encode()
             rows = await anext(stream, None)
 
     return Answer(lines(), "application/x-ndjson", close=stream.close)
@@ -246,28 +250,30 @@ async def list_keys(request: Request, client: Client) -> Answer:
 
 # --- changes as server-sent events ---
 #
-# The id of each event is the cursor behind it. A browser sends the last one back by itself after
+# The id of each event is the cursor after it. A browser sends the last one back by itself after
 # a disconnect, in the header Last-Event-ID; a program may send `after=CURSOR`. docs/control.md
 # lists what a watch shows.
 
 # No empty line follows these two, since some clients (httpx-sse) take it for an event without data.
 RETRY = b"retry: 1000\n"  # ms after which a browser connects again
-QUIET = b":\n"  # a comment that keeps proxies from closing an idle connection
-QUIET_S = 15.0
+KEEP_ALIVE = b":\n"  # a comment that keeps proxies from closing an idle connection
+KEEP_ALIVE_S = 15.0
 REFUSED_S = 0.2  # time in which the daemon rejects an invalid watch
 
 
 async def watch(request: Request, client: Client) -> Answer:
-    """Stream the changes of `model`, or of all user models, as events. With `pattern`, which may be
-    repeated, only those of matching keys."""
-    given = request.query("model", "snapshot", "after", many="pattern")
+    """Stream the changes of `model`, or of all user models, as events.
+
+    `pattern`, which may be repeated, limits them to matching keys.
+    """
+    query = request.query("model", "snapshot", "after", repeatable="pattern")
     stream = client.stream(
         "watch",
         live=True,
-        model=given.get("model", ""),
+        model=query.get("model", ""),
         patterns=[value for name, value in request.parameters if name == "pattern"],
-        snapshot=switch(given, "snapshot"),
-        after=request.headers.get("last-event-id", given.get("after", "")),
+        snapshot=switch(query, "snapshot"),
+        after=request.headers.get("last-event-id", query.get("after", "")),
         durable=True,
     )
     first: list[list[object]] = []
@@ -278,9 +284,9 @@ async def watch(request: Request, client: Client) -> Answer:
         yield RETRY + _events(first)
         while True:
             rows: list[list[object]] = []
-            with trio.move_on_after(QUIET_S):
+            with trio.move_on_after(KEEP_ALIVE_S):
                 rows = await anext(stream)  # not `part`, which may have a clock and no rows
-            yield _events(rows) or QUIET
+            yield _events(rows) or KEEP_ALIVE
 
     headers = {"x-accel-buffering": "no"}  # otherwise nginx buffers some kilobytes
     media_type = "text/event-stream; charset=utf-8"
@@ -288,8 +294,10 @@ async def watch(request: Request, client: Client) -> Answer:
 
 
 def _events(rows: Iterable[list[object]]) -> bytes:
-    """Return the rows as events. The data is one line of ASCII, so no value can end an event or
-    start another one."""
+    """Return the rows as events.
+
+    The data is one line of ASCII, so no value can end an event or start another one.
+    """
     lines = []
     for row in map(ChangeRow.of, rows):
         data = to_json({"v": 1, **change_fields(row, row.cursor)})

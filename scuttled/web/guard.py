@@ -64,13 +64,13 @@ def rejection(
             return _refusal(403, f"request from a page of {origin!r:.80}")
         # A client with the token is trusted, whatever Host header it sends.
         if rules.token:
-            given = _token_in(headers.get("authorization", ""))
+            given = _parse_authorization(headers.get("authorization", ""))
             if not hmac.compare_digest(given, rules.token.encode()):
                 hint = "curl -H 'Authorization: Bearer TOKEN', or send it as the password"
                 answer = _refusal(401, "invalid token" if given else "token required", hint)
                 answer.headers["www-authenticate"] = 'Basic realm="scuttled", charset="UTF-8"'
                 return answer
-        elif not _is_own(host_of(host), rules, own_address):
+        elif not _is_own_host(host_of(host), rules, own_address):
             name = quote(host_of(host)[:80])
             hint = f"scuttled serve --http-hosts {name}, to allow it" if host_of(host) else ""
             return _refusal(421, f"unknown host name {host!r:.80} for this daemon", hint)
@@ -100,7 +100,7 @@ def host_of(text: str) -> str:
         return ""
 
 
-def _is_own(host: str, rules: Rules, own_address: str) -> bool:
+def _is_own_host(host: str, rules: Rules, own_address: str) -> bool:
     """Return whether `host` is a name or address of this daemon."""
     own = to_ip(own_address)
     if host in rules.hosts or (own.is_loopback and host == "localhost"):
@@ -111,9 +111,8 @@ def _is_own(host: str, rules: Rules, own_address: str) -> bool:
         return False
 
 
-def _token_in(authorization: str) -> bytes:
-    """Return the token in `Bearer TOKEN`, or the password in `Basic ...`, for which a browser asks
-    the user."""
+def _parse_authorization(authorization: str) -> bytes:
+    """Return the token in `Bearer TOKEN`, or the password in `Basic ...`, which browsers send."""
     scheme, _, secret = authorization.partition(" ")
     if scheme.lower() == "bearer":
         return secret.strip().encode("latin-1", "replace")
@@ -132,27 +131,26 @@ TOKEN_BYTES_MAX = 4096
 
 
 def read_rules(config: Config, environment: Environment) -> tuple[Rules, ssl.SSLContext | None]:
-    """Return the access rules, and the TLS context for addresses beyond loopback (None without
-    any). Raises ConfigError.
+    """Return the access rules, and a TLS context if an address is not loopback.
 
     Beyond loopback, others on the network could read and send requests. So such an address needs
     both a certificate, which identifies this node to browsers, and a token, which identifies
-    callers to this node.
+    callers to this node. Raises ConfigError.
     """
     token = _read_token(config.http_token, environment.environ) if config.http_token else ""
     rules = Rules(config.http_write, frozenset(config.http_hosts), token)
-    far = [each for each in config.http if not is_loopback(parse_address(each).host)]
-    if not far:
+    remote = [address for address in config.http if not is_loopback(parse_address(address).host)]
+    if not remote:
         return rules, None
     if not config.tls_cert:
         raise ConfigError(
-            f"HTTP on {far[0]} is open to other machines and needs a certificate",
+            f"HTTP on {remote[0]} is open to other machines and needs a certificate",
             hint="scuttled cert issue NAME, then --tls-ca, --tls-cert and --tls-key; or listen on "
             "127.0.0.1 and use ssh -L 7961:127.0.0.1:7961 HOST",
         )
     if not token:
         raise ConfigError(
-            f"HTTP on {far[0]} is open to other machines and needs a token",
+            f"HTTP on {remote[0]} is open to other machines and needs a token",
             hint="(umask 077; head -c 24 /dev/urandom | base64 > FILE), then --http-token FILE",
         )
     pki = environment.read_pki(config)
@@ -160,9 +158,9 @@ def read_rules(config: Config, environment: Environment) -> tuple[Rules, ssl.SSL
     return rules, browser_context(pki)
 
 
-def _read_token(named: str, environ: Mapping[str, str]) -> str:
-    """Return the token from the file that `named` names. Raises ConfigError."""
-    path = place_of(named, "http.token", environ)
+def _read_token(setting: str, environ: Mapping[str, str]) -> str:
+    """Return the token from the file that the setting `http.token` names. Raises ConfigError."""
+    path = place_of(setting, "http.token", environ)
     try:
         with open(path, "rb") as file:
             token = file.read(TOKEN_BYTES_MAX).strip()

@@ -13,10 +13,10 @@ from scuttled.units import format_duration, parse_duration
 
 JSON = "application/json"
 
-_LISTS = ("if-match", "if-none-match")  # several of these headers are one list
+_LIST_HEADERS = ("if-match", "if-none-match")  # repeated headers of these names are joined
 
 _SWITCHES = {"": True, "1": True, "true": True, "0": False, "false": False}
-_STATUS = {
+_STATUS_BY_CODE = {
     errors.NO: 404,
     errors.USAGE: 400,
     errors.DATAERR: 422,
@@ -33,7 +33,7 @@ class Request(NamedTuple):
     method: str
     path: str
     parameters: list[tuple[str, str]]  # of the query
-    headers: Mapping[str, str]  # names in lower case; of several, the first, except in _LISTS
+    headers: Mapping[str, str]  # by lower-case name; the first value, except for _LIST_HEADERS
     body: bytes = b""
 
     @classmethod
@@ -43,70 +43,68 @@ class Request(NamedTuple):
         The target may be a whole URL, as sent to a proxy. The host is then that of the URL, and the
         Host header is ignored (RFC 9112, section 3.2.2).
         """
-        found: dict[str, str] = {}
+        by_name: dict[str, str] = {}
         for raw, value in headers:
             name = raw.decode("ascii")
             text = value.decode("latin-1")
-            if name not in found:
-                found[name] = text
-            elif name in _LISTS:
-                found[name] += f", {text}"
+            if name not in by_name:
+                by_name[name] = text
+            elif name in _LIST_HEADERS:
+                by_name[name] += f", {text}"
         if url := re.match(rb"(?i)https?://([^/?]*)", target):
-            found["host"] = url[1].decode("ascii")
+            by_name["host"] = url[1].decode("ascii")
             target = target[url.end() :]
         path, _, query = target.partition(b"?")
         return cls(
             method,
             unquote_to_bytes(path or b"/").decode("utf-8", "surrogateescape"),
             parse_qsl(query.decode("ascii"), keep_blank_values=True),
-            found,
+            by_name,
         )
 
-    def query(self, *allowed: str, many: str | None = None) -> dict[str, str]:
-        """Return the parameters of the query, except `many`, which may be repeated.
+    def query(self, *allowed: str, repeatable: str | None = None) -> dict[str, str]:
+        """Return the parameters of the query, except `repeatable`, which may be repeated.
 
         Raises UsageError for an unknown parameter, or one that is repeated.
         """
-        found: dict[str, str] = {}
+        values: dict[str, str] = {}
         for name, value in self.parameters:
-            if name == many:
+            if name == repeatable:
                 continue
             if name not in allowed:
-                known = ", ".join(filter(None, [*allowed, many])) or "none"
+                known = ", ".join(filter(None, [*allowed, repeatable])) or "none"
                 raise UsageError(f"unknown parameter {name!r:.60}, expected {known}")
-            if name in found:
+            if name in values:
                 raise UsageError(f"duplicate parameter {name!r}")
-            found[name] = value
-        return found
+            values[name] = value
+        return values
 
 
-def switch(given: Mapping[str, str], name: str, *, default: bool = False) -> bool:
+def switch(query: Mapping[str, str], name: str, *, default: bool = False) -> bool:
     """Return a boolean parameter. Raises UsageError."""
-    if name not in given:
+    if name not in query:
         return default
-    if (value := given[name]) not in _SWITCHES:
+    if (value := query[name]) not in _SWITCHES:
         raise UsageError(f"{name}={value:.60}, expected true or false")
     return _SWITCHES[value]
 
 
-def duration_ms(given: Mapping[str, str], name: str, most_ms: int) -> int:
-    """Return a duration such as `60s` or `500ms` in ms, or 0 if it is not given. Raises
-    UsageError."""
-    if name not in given:
+def duration_ms(query: Mapping[str, str], name: str, max_ms: int) -> int:
+    """Return a parameter such as `60s` in ms, or 0 if it is not given. Raises UsageError."""
+    if name not in query:
         return 0
-    milliseconds = round(parse_duration(given[name]) * 1000)
+    milliseconds = round(parse_duration(query[name]) * 1000)
     if not milliseconds:
-        raise UsageError(f"{name}={given[name]:.60} is too short (allowed: at least 1ms)")
-    if milliseconds > most_ms:
-        most = format_duration(most_ms / 1000)
-        raise UsageError(f"{name}={given[name]:.60} is too long (allowed: at most {most})")
+        raise UsageError(f"{name}={query[name]:.60} is too short (allowed: at least 1ms)")
+    if milliseconds > max_ms:
+        maximum = format_duration(max_ms / 1000)
+        raise UsageError(f"{name}={query[name]:.60} is too long (allowed: at most {maximum})")
     return milliseconds
 
 
 @dataclass(slots=True)
 class Answer:
-    """One answer. The pieces of an iterator are created once the client has room for them, so data
-    is read only as fast as it is sent."""
+    """One answer. A generator as its body is read only as fast as the client receives."""
 
     body: bytes | AsyncGenerator[bytes] = b""
     media_type: str = ""
@@ -143,8 +141,10 @@ def error_answer(status: int, message: str, hint: str = "", code: int = errors.U
     return json_answer({"error": {"code": code, "message": message, "hint": hint}}, status)
 
 
-def answer_to(error: ScuttledError, no: int = 404) -> Answer:
-    """Return the answer for an error of the control protocol. `no` is the status for Refused, which
-    may mean a missing key or a condition that does not hold."""
-    status = no if error.code == errors.NO else _STATUS.get(error.code, 500)
+def answer_to(error: ScuttledError, refused_status: int = 404) -> Answer:
+    """Return the answer for an error of the control protocol.
+
+    `refused_status` is the status for Refused, which may mean a missing key or a failed condition.
+    """
+    status = refused_status if error.code == errors.NO else _STATUS_BY_CODE.get(error.code, 500)
     return error_answer(status, error.message, error.hint, error.code)

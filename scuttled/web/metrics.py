@@ -49,12 +49,12 @@ _GAUGES = (
     ("peers_linked", "Nodes linked with this one.", "peers_up"),
     ("peers_expected", "Nodes that are or should be linked with this one.", "peers_configured"),
 )
-_OF_A_MODEL = (
+_MODEL_GAUGES = (
     ("model_keys", "Keys of a model.", "keys"),
     ("model_tombstones", "Tombstones of a model: deletions that it still remembers.", "tombstones"),
     ("model_size_bytes", "Size of a model's content.", "bytes"),
 )
-_OF_A_PEER = (
+_PEER_GAUGES = (
     ("peer_lag_updates", "Updates that a peer does not have on disk yet.", "lag", 1),
     ("peer_lag_seconds", "Time since a peer last had all updates on disk.", "lag_ms", 1000),
     ("peer_round_trip_seconds", "Round-trip time of the link to a peer.", "rtt_ms", 1000),
@@ -68,12 +68,14 @@ _TIMINGS = {
 
 
 class Metrics:
-    """The metrics of a daemon. Some are measured here: how late the event loop runs its tasks. A
-    pause delays everything in the daemon."""
+    """The metrics of a daemon.
+
+    One is measured here: how late the event loop runs its tasks, which delays the whole daemon.
+    """
 
     def __init__(self) -> None:
         self._pauses = Histogram()
-        self._one_at_a_time = trio.CapacityLimiter(1)
+        self._limiter = trio.CapacityLimiter(1)
 
     async def keep_measuring(self) -> None:
         """Measure until cancelled."""
@@ -88,76 +90,82 @@ class Metrics:
         status = await client.request("status")
         timings = [*(await client.request("timings"))["timings"], self._pauses.row("loop_pause")]
         # In a thread: with a thousand peers, this takes a while.
-        text = await beside(partial(_exposition, status, timings), limiter=self._one_at_a_time)
+        text = await beside(partial(_exposition, status, timings), limiter=self._limiter)
         return Answer(text, CONTENT_TYPE_LATEST)
 
 
 def _exposition(status: Facts, timings: Sequence[Facts]) -> bytes:
-    found = [*_metrics(status), *_histograms(timings), *ProcessCollector(registry=None).collect()]
-    return generate_latest(SimpleNamespace(collect=lambda: found))
+    metrics = [*_metrics(status), *_histograms(timings), *ProcessCollector(registry=None).collect()]
+    return generate_latest(SimpleNamespace(collect=lambda: metrics))
 
 
-def _family(kind: Any, name: str, message: str, labels: Sequence[str], values: Samples) -> Metric:
+def _family(
+    kind: type[CounterMetricFamily | GaugeMetricFamily],
+    name: str,
+    description: str,
+    labels: Sequence[str],
+    values: Samples,
+) -> Metric:
     """Return a metric with a value for each combination of labels."""
-    metric: Any = kind(f"scuttled_{name}", message, labels=labels)
-    for which, value in values.items():
-        metric.add_metric(which, value)
-    found: Metric = metric
-    return found
+    metric = kind(f"scuttled_{name}", description, labels=labels)
+    for label_values, value in values.items():
+        metric.add_metric(label_values, value)
+    return metric
 
 
 def _metrics(status: Facts) -> Iterator[Metric]:
     gauge = partial(_family, GaugeMetricFamily)
     counter = partial(_family, CounterMetricFamily)
-    about = ("node", "name", "cluster", "version")
-    facts = [status[label] for label in about]
-    yield gauge("info", "This node; always 1.", about, {tuple(map(str, facts)): 1})
-    for name, message, figure in _COUNTERS:
-        yield counter(name, message, (), {(): status[figure]})
-    for name, message, figure in _GAUGES:
-        yield gauge(name, message, (), {(): status[figure]})
+    info_labels = ("node", "name", "cluster", "version")
+    info = [status[label] for label in info_labels]
+    yield gauge("info", "This node; always 1.", info_labels, {tuple(map(str, info)): 1})
+    for name, description, field in _COUNTERS:
+        yield counter(name, description, (), {(): status[field]})
+    for name, description, field in _GAUGES:
+        yield gauge(name, description, (), {(): status[field]})
     accepted = {(data_type,): count for data_type, count in status["accepted"].items()}
-    message = "Updates accepted by models, local and remote."
-    yield counter("updates_accepted", message, ["type"], accepted)
-    refused = {(why,): n for why, n in {"future": status["future"], **status["doubted"]}.items()}
-    message = "Updates of peers that were rejected: from the future, or not verified."
-    yield counter("updates_refused", message, ["reason"], refused)
-    message = "Largest difference between the clocks of this node and a linked peer."
-    yield gauge("clock_skew_seconds", message, (), {(): status["skew_ms"] / 1000})
-    problems = Counter((found["code"],) for found in status["diagnoses"])
-    message = "Problems that need attention; scuttled status describes them."
-    yield gauge("problems", message, (), {(): problems.total()})
-    yield gauge("problems_by_code", message, ["code"], problems)
+    description = "Updates accepted by models, local and remote."
+    yield counter("updates_accepted", description, ["type"], accepted)
+    by_reason = {"future": status["future"], **status["doubted"]}
+    refused = {(reason,): count for reason, count in by_reason.items()}
+    description = "Updates of peers that were rejected: from the future, or not verified."
+    yield counter("updates_refused", description, ["reason"], refused)
+    description = "Largest difference between the clocks of this node and a linked peer."
+    yield gauge("clock_skew_seconds", description, (), {(): status["skew_ms"] / 1000})
+    problems = Counter((problem["code"],) for problem in status["diagnoses"])
+    description = "Problems that need attention; scuttled status describes them."
+    yield gauge("problems", description, (), {(): problems.total()})
+    yield gauge("problems_by_code", description, ["code"], problems)
     held = status["held"]
-    message = "Approximate memory of keys on this node."
-    yield gauge("held_bytes", message, (), {(): held["bytes"]})
-    message = "Approximate memory of keys above which writes are rejected."
-    yield gauge("held_bytes_max", message, (), {(): held["most"]})
+    description = "Approximate memory of keys on this node."
+    yield gauge("held_bytes", description, (), {(): held["bytes"]})
+    description = "Approximate memory of keys above which writes are rejected."
+    yield gauge("held_bytes_max", description, (), {(): held["most"]})
     storage = status["storage"]
     yield gauge("storage_size_bytes", "Size of the database.", (), {(): storage["bytes"]})
-    message = "Updates not yet on disk."
-    yield gauge("storage_unsaved_updates", message, (), {(): storage["unsaved"]})
-    message = "1 while writes to disk fail."
-    yield gauge("storage_failing", message, (), {(): bool(storage["failing"])})
-    for name, message, figure in _OF_A_MODEL:
-        sizes = {(row["name"], row["type"]): row[figure] for row in status["models"]}
-        yield gauge(name, message, ("model", "type"), sizes)
+    description = "Updates not yet on disk."
+    yield gauge("storage_unsaved_updates", description, (), {(): storage["unsaved"]})
+    description = "1 while writes to disk fail."
+    yield gauge("storage_failing", description, (), {(): bool(storage["failing"])})
+    for name, description, field in _MODEL_GAUGES:
+        sizes = {(row["name"], row["type"]): row[field] for row in status["models"]}
+        yield gauge(name, description, ("model", "type"), sizes)
     # Linked peers only. Others are counted in `peers_expected`.
     linked = {row["node"]: row for row in status["links"] if row["state"] == "up"}
-    for name, message, figure, unit in _OF_A_PEER:
-        known = [row for row in linked.values() if row[figure] is not None]
-        values = {(row["name"], row["node"]): row[figure] / unit for row in known}
-        yield gauge(name, message, ("peer", "peer_node"), values)
+    for name, description, field, unit in _PEER_GAUGES:
+        known = [row for row in linked.values() if row[field] is not None]
+        values = {(row["name"], row["node"]): row[field] / unit for row in known}
+        yield gauge(name, description, ("peer", "peer_node"), values)
 
 
 def _histograms(timings: Sequence[Facts]) -> Iterator[Metric]:
-    for kind, (name, message) in _TIMINGS.items():
+    for kind, (name, description) in _TIMINGS.items():
         labels = ("operation",) if kind == "control" else ()
-        metric = HistogramMetricFamily(f"scuttled_{name}", message, labels=labels)
+        metric = HistogramMetricFamily(f"scuttled_{name}", description, labels=labels)
         for row in timings:
             if row["name"] == kind:
                 # Prometheus expects cumulative counts.
                 counts = zip([*map(str, BOUNDS_S), "+Inf"], accumulate(row["counts"]), strict=True)
-                found = [row["operation"]] if labels else []
-                metric.add_metric(found, list(counts), row["sum_s"])
+                label_values = [row["operation"]] if labels else []
+                metric.add_metric(label_values, list(counts), row["sum_s"])
         yield metric

@@ -59,8 +59,8 @@ class HttpConnection:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._http = h11.Connection(h11.SERVER, HEADERS_BYTES_MAX)
-        self._has_rest = False  # the body of the present request was not read to its end
-        self._is_head = False  # the answer to the present request has no body
+        self._has_unread_body = False  # the body of the current request was not read to its end
+        self._is_head = False  # the answer to the current request has no body
 
     async def _next_event(self) -> Any:
         while (event := self._http.next_event()) is h11.NEED_DATA:
@@ -85,14 +85,17 @@ class HttpConnection:
         if event.http_version not in (b"1.0", b"1.1"):
             message = "unsupported HTTP version: use HTTP/1.1"
             raise h11.RemoteProtocolError(message, error_status_hint=505)
-        self._has_rest = True
+        self._has_unread_body = True
         self._is_head = event.method == b"HEAD"
         method = event.method.decode("ascii").upper()  # `curl -X put` works, too
         return Request.of(method, event.target, event.headers)
 
     async def read_body(self, bytes_max: int) -> bytes:
-        """Return the body of the request. Raises DataError if it is longer than `bytes_max`,
-        TimedOut if it does not arrive, h11.RemoteProtocolError."""
+        """Return the body of the request.
+
+        Raises DataError if it is longer than `bytes_max`, TimedOut if it does not arrive, and
+        h11.RemoteProtocolError.
+        """
         if self._http.they_are_waiting_for_100_continue:
             await self._send(h11.InformationalResponse(status_code=100, headers=[]))
         data = bytearray()
@@ -102,25 +105,27 @@ class HttpConnection:
                 if len(data) > bytes_max:
                     message = f"request body too large (allowed: at most {bytes_max:,} bytes)"
                     raise DataError(message)
-            self._has_rest = False
+            self._has_unread_body = False
             return bytes(data)
         raise TimedOut(f"timed out after {BODY_S:.0f} s waiting for the request body")
 
     async def wait_for_end(self) -> None:
-        """Return when the client has disconnected, unless it has sent its next request before."""
+        """Return when the client disconnects. Never returns if it sends more data first."""
         if data := await self._stream.receive_some(RECEIVE_BYTES):
             self._http.receive_data(bytes(data))
             await trio.sleep_forever()
 
     async def send(self, answer: Answer) -> None:
-        """Send an answer. If its body fails, the final chunk is missing, so the client notices that
-        the answer is incomplete."""
+        """Send an answer.
+
+        If its body fails, the final chunk is missing, so the client notices that it is incomplete.
+        """
         headers = {**HEADERS, **answer.headers, "date": formatdate(usegmt=True)}
         if answer.media_type:
             headers["content-type"] = answer.media_type
         if isinstance(answer.body, bytes) and answer.status != 304:
             headers["content-length"] = str(len(answer.body))
-        if self._has_rest:
+        if self._has_unread_body:
             headers["connection"] = "close"
         head = h11.Response(status_code=answer.status, headers=list(headers.items()))
         try:
@@ -143,8 +148,8 @@ class HttpConnection:
             await self._stream.send_all(data)
 
     async def send_error(self, error: h11.RemoteProtocolError) -> None:
-        """Answer what is no valid request, unless an answer has begun."""
-        self._has_rest = True
+        """Answer an invalid request with an error, unless an answer has begun."""
+        self._has_unread_body = True
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             await self.send(error_answer(error.error_status_hint, f"invalid request: {error}"))
 
@@ -154,7 +159,7 @@ class HttpConnection:
         The rest of a body is received and dropped for a moment. If the connection was closed at
         once, it would be reset, and the client might lose the answer.
         """
-        if self._has_rest:
+        if self._has_unread_body:
             with trio.move_on_after(LINGER_S):
                 if isinstance(self._stream, trio.abc.HalfCloseableStream):  # not with TLS
                     await self._stream.send_eof()
@@ -164,7 +169,7 @@ class HttpConnection:
             await self._stream.aclose()
 
 
-# --- the client of the daemon that it runs in ---
+# --- the connection to the daemon's own control server ---
 #
 # HTTP requests become requests of the control protocol. So each operation exists once, with its
 # checks, its flow control and its streams without a queue.
@@ -184,11 +189,11 @@ class InnerClient(Client):
         self._nursery = nursery
 
     async def dial(self) -> SharedConnection:
-        ours, theirs = socket.socketpair()
-        ours.setblocking(False)
-        stream = trio.SocketStream(trio.socket.from_stdlib_socket(theirs))
+        client_end, server_end = socket.socketpair()
+        client_end.setblocking(False)
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(server_end))
         self._nursery.start_soon(self._serve_caller, stream)
-        return SharedConnection(ours, "this daemon", TrioWaiting())
+        return SharedConnection(client_end, "this daemon", TrioWaiting())
 
 
 # --- the server ---
@@ -208,21 +213,26 @@ class HttpServer:
         serve_caller: ServeCaller,
         may_only_read: Callable[[int | None], bool],
     ) -> None:
-        """Prepare the server. `serve_caller` serves a connection of the control protocol.
-        `may_only_read` is called with the uid of a user, None if unknown. Raises ConfigError."""
+        """Prepare the server. Raises ConfigError.
+
+        `serve_caller` serves a connection of the control protocol. `may_only_read` is called with
+        the uid of a user, or None if it is unknown.
+        """
         self._config = config
         self._environment = environment
         self._serve_caller = serve_caller
         self._may_only_read = may_only_read
         self._rules, self._tls = read_rules(config, environment)
-        self._open = 0  # connections
+        self._connection_count = 0
         self._metrics = Metrics()
         self.keep_measuring = self._metrics.keep_measuring
 
     async def open(self, stack: AsyncExitStack) -> list[tuple[str, Service]]:
-        """Open the listeners of `http.listen`, which `stack` closes, and return their URLs and what
-        serves them. Raises CantCreate."""
-        found: list[tuple[str, Service]] = []
+        """Open the listeners of `http.listen`, and return the URL and service of each.
+
+        `stack` closes them. Raises CantCreate.
+        """
+        services: list[tuple[str, Service]] = []
         config = self._config
         for address in config.http:
             if address.startswith(UNIX):
@@ -230,7 +240,7 @@ class HttpServer:
                     address.removeprefix(UNIX), config.socket_mode, config.socket_group
                 )
                 listener = await stack.enter_async_context(opening)
-                found.append((address, (self._serve, [listener])))
+                services.append((address, (self._serve, [listener])))
                 continue
             try:
                 listeners = await self._environment.listen(address)
@@ -240,33 +250,35 @@ class HttpServer:
                 ) from error
             for listener in listeners:
                 await stack.enter_async_context(listener)
-                is_here = is_loopback(parse_address(address).host)
-                url = f"http{'' if is_here else 's'}://{bound_address(listener)}/"
-                serve = self._serve if is_here else partial(self._serve, is_encrypted=True)
-                found.append((url, (serve, [listener])))
-        return found
+                is_local = is_loopback(parse_address(address).host)
+                url = f"http{'' if is_local else 's'}://{bound_address(listener)}/"
+                serve = self._serve if is_local else partial(self._serve, is_encrypted=True)
+                services.append((url, (serve, [listener])))
+        return services
 
     def prepare_reload(self, config: Config) -> Callable[[], None]:
-        """Read access rules, token and certificate again. The function returned puts them into
-        force: rules from the next request on, the certificate from the next connection on. The
-        addresses stay as they are. Raises ConfigError."""
-        found = read_rules(replace(config, http=self._config.http), self._environment)
+        """Read access rules, token and certificate again, and return a function that applies them.
+
+        The rules apply from the next request on, the certificate from the next connection on. The
+        addresses do not change. Raises ConfigError.
+        """
+        rules, tls = read_rules(replace(config, http=self._config.http), self._environment)
 
         def apply() -> None:
-            self._rules, self._tls = found
+            self._rules, self._tls = rules, tls
 
         return apply
 
     async def _serve(self, stream: trio.abc.Stream, *, is_encrypted: bool = False) -> None:
         """Serve one connection and close it at the end. Raises nothing except Cancelled."""
         assert isinstance(stream, trio.SocketStream)
-        if self._open >= CONNECTIONS_MAX:
+        if self._connection_count >= CONNECTIONS_MAX:
             message = "HTTP connection from %s closed: too many are open (%d)"
             logger.warning(message, remote_name(stream), CONNECTIONS_MAX, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
         keep_alive(stream)
-        self._open += 1
+        self._connection_count += 1
         try:
             secured: trio.abc.Stream = stream
             if is_encrypted and self._tls is not None:
@@ -278,7 +290,7 @@ class HttpServer:
             name = stream.socket.getsockname()
             own_address = name[0] if isinstance(name, tuple) else None
             may_write = not self._may_only_read(caller_uid(stream))
-            await self._answer_all(HttpConnection(secured), own_address, may_write=may_write)
+            await self._serve_requests(HttpConnection(secured), own_address, may_write=may_write)
         except* ScuttledError as group:
             logger.debug("HTTP response was cut off: %s", first_error(group))
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
@@ -287,17 +299,17 @@ class HttpServer:
             # A bug that a caller can reach must not end the daemon or another caller (I8).
             logger.exception("a bug in the HTTP connection with %s", remote_name(stream))
         finally:
-            self._open -= 1
+            self._connection_count -= 1
             await trio.aclose_forcefully(stream)
 
-    async def _answer_all(
+    async def _serve_requests(
         self, connection: HttpConnection, own_address: str | None, *, may_write: bool
     ) -> None:
         """Answer the requests of one client until it disconnects."""
         async with trio.open_nursery() as nursery:
             client = InnerClient(self._serve_caller, nursery)
 
-            async def end_with_client() -> None:
+            async def cancel_on_disconnect() -> None:
                 await connection.wait_for_end()
                 await trio.sleep(IDLE_S)  # it may have closed only its sending side
                 nursery.cancel_scope.cancel()
@@ -311,7 +323,7 @@ class HttpServer:
                     except ScuttledError as error:
                         answer = answer or answer_to(error)
                     async with trio.open_nursery() as answering:
-                        answering.start_soon(end_with_client)
+                        answering.start_soon(cancel_on_disconnect)
                         answer = answer or await respond(request, client, self._metrics.answer)
                         answering.cancel_scope.cancel()
                     await connection.send(answer)

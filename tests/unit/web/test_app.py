@@ -102,7 +102,7 @@ async def test_changes_are_sent_at_once_as_events_with_cursors(monkeypatch):
         async for piece in answer.body:
             sent += piece.decode()
             if '"live"' in sent:
-                monkeypatch.setattr("scuttled.web.app.QUIET_S", 0)
+                monkeypatch.setattr("scuttled.web.app.KEEP_ALIVE_S", 0)
             if sent.endswith(":\n"):
                 break
         *blocks, _ = sent.split("\n\n")
@@ -149,7 +149,7 @@ async def test_only_open_connections_count_towards_the_limit(monkeypatch):
                 assert (await one.receive_some()).startswith(b"HTTP/1.1 200")
                 async with await streams.dial(address, insecure=False) as other:
                     assert await other.receive_some() == b"", "one too many"
-            await comes_true(lambda: web._open == 0)
+            await comes_true(lambda: web._connection_count == 0)
 
 
 async def test_over_tls_an_answer_without_a_length_ends_with_close_notify(tmp_path):
