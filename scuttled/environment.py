@@ -37,17 +37,17 @@ from scuttled.transport.streams import (
 )
 from scuttled.transport.tls import Credentials
 
-# How long a busy thread may keep Python's lock each time the event loop releases it for a system
-# call. The default is 5 ms, and `status` makes dozens of such calls.
-SWITCH_S = 0.0005
+# How long a busy thread may keep the GIL each time the event loop releases it for a system call.
+# The default is 5 ms, and `status` makes dozens of such calls.
+SWITCH_INTERVAL_S = 0.0005
 
 # Environment variables that are meant for the daemon alone. Its children do not inherit them.
-_OURS = ("SCUTTLED_", "NOTIFY_SOCKET", "WATCHDOG_")
+_DAEMON_VARIABLES = ("SCUTTLED_", "NOTIFY_SOCKET", "WATCHDOG_")
 LINE_BYTES_MAX = 16 << 10  # longer lines of a command's output are truncated
 _RECEIVE_BYTES = 64 << 10
 # Time for the last lines of a command that has ended. A process that it left behind may keep its
 # output open.
-REST_S = 1.0
+DRAIN_S = 1.0
 
 T = TypeVar("T")
 
@@ -58,8 +58,8 @@ class Environment:
     def __init__(self) -> None:
         self.rng: random.Random = random.SystemRandom()
         self.environ: MutableMapping[str, str] = os.environ
+        # The sockets that systemd passed in. They must be adopted before trio opens anything.
         self.inherited = systemd.inherited_sockets(self.environ, os.getpid())
-        """The sockets that systemd opened for us; found before trio opens anything."""
         self.turn = InlineBatch()
 
     # Functions that need no state. A simulation replaces them by methods.
@@ -74,7 +74,7 @@ class Environment:
     worker = staticmethod(threads.Worker)
 
     def steady_s(self) -> float:
-        """Return seconds since some fixed instant. Unlike the monotonic clock, this one goes on
+        """Return seconds since some fixed instant. Unlike the monotonic clock, this one advances
         while the machine sleeps."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
@@ -94,31 +94,31 @@ class Environment:
     async def beside(
         self, work: Callable[..., T], *args: object, limiter: trio.CapacityLimiter | None = None
     ) -> T:
-        """Run blocking work in a thread, if there is one; see `threads.in_thread`."""
+        """Run blocking work in a thread, if there is one; see `threads.beside`."""
         return await threads.beside(partial(work, *args), limiter=limiter)
 
-    async def run_scuttled(self, args: Sequence[str], hear: Callable[[bool, str], None]) -> int:
-        """Run `scuttled` with the arguments `args` and return its exit code.
+    async def run_scuttled(self, args: Sequence[str], on_line: Callable[[bool, str], None]) -> int:
+        """Run `scuttled` with the arguments `args` and return its exit code. Raises OSError.
 
-        `hear` is called with each line of output, and with True before it for standard error. On
-        cancellation the command is ended with everything that it has started. If the daemon itself
-        is killed, the command ends when it finds its output closed. Raises OSError.
+        `on_line(is_stderr, line)` is called for each line of output. On cancellation, the command
+        and all its descendants are stopped. If the daemon itself is killed, the command ends when
+        it finds its output closed.
         """
-        kept = {name: text for name, text in self.environ.items() if not name.startswith(_OURS)}
+        env = {k: v for k, v in self.environ.items() if not k.startswith(_DAEMON_VARIABLES)}
         argv = [*own_command(), *args]
-        child = Child(argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=kept)
+        child = Child(argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=env)
         assert child.stdout is not None
         assert child.stderr is not None
         try:
             async with trio.open_nursery() as readers:
-                readers.start_soon(read_lines, child.stdout, partial(hear, False))
-                readers.start_soon(read_lines, child.stderr, partial(hear, True))
+                readers.start_soon(read_lines, child.stdout, partial(on_line, False))
+                readers.start_soon(read_lines, child.stderr, partial(on_line, True))
                 while child.poll() is None:
                     await sleep_to_next_period()
-                readers.cancel_scope.deadline = trio.current_time() + REST_S
+                readers.cancel_scope.deadline = trio.current_time() + DRAIN_S
         finally:
             with trio.CancelScope(shield=True):
-                for _ in child.ending():
+                for _ in child.stop_steps():
                     await trio.sleep(POLL_S)
         return child.wait()
 
@@ -133,12 +133,12 @@ class Environment:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         if soft == resource.RLIM_INFINITY or soft >= wanted:
             return wanted
-        best = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+        limit = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
         try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (best, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
         except (OSError, ValueError):
             return soft
-        return best
+        return limit
 
     def count_descriptors(self) -> tuple[int, int]:
         """Return how many file descriptors are in use, and how many there may be; 0 if unknown."""
@@ -150,19 +150,19 @@ class Environment:
         return used, 0 if soft == resource.RLIM_INFINITY else soft
 
     def settled(self) -> None:
-        """Adjust the process to a daemon that has loaded its state.
+        """Tune the interpreter for serving, once the daemon has loaded its state.
 
-        That state lives as long as the process, so looking for garbage in it is useless.
+        That state lives as long as the process, so the garbage collector need not scan it.
         """
         short_waits.begin()
         gc.freeze()
-        sys.setswitchinterval(SWITCH_S)
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
 
     # --- keys ---
 
     @property
     def has_keys(self) -> bool:
-        """Whether nodes are identified by keys, which takes the extra `secure`."""
+        """Whether nodes are identified by keys, which needs the extra `secure`."""
         return find_spec("cryptography") is not None
 
     def read_pki(self, config: Config) -> Pki | None:
@@ -190,8 +190,8 @@ class Environment:
         return await dial(address, insecure=insecure)
 
 
-async def read_lines(output: IO[bytes], hear: Callable[[str], None]) -> None:
-    """Call `hear` with each line of a pipe until it ends, then close it.
+async def read_lines(output: IO[bytes], on_line: Callable[[str], None]) -> None:
+    """Call `on_line` with each line of a pipe until it ends, then close it.
 
     Lines are truncated to LINE_BYTES_MAX.
     """
@@ -200,12 +200,12 @@ async def read_lines(output: IO[bytes], hear: Callable[[str], None]) -> None:
         while True:
             await trio.lowlevel.wait_readable(output)
             data = os.read(output.fileno(), _RECEIVE_BYTES)
-            *whole, rest = data.split(b"\n")
-            for piece in whole:
-                hear((line + piece)[:LINE_BYTES_MAX].decode("utf-8", "replace"))
+            *complete, tail = data.split(b"\n")
+            for piece in complete:
+                on_line((line + piece)[:LINE_BYTES_MAX].decode("utf-8", "replace"))
                 line = b""
-            line = (line + rest)[:LINE_BYTES_MAX]
+            line = (line + tail)[:LINE_BYTES_MAX]
             if not data:
                 break
     if line:
-        hear(line.decode("utf-8", "replace"))
+        on_line(line.decode("utf-8", "replace"))

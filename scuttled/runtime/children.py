@@ -1,6 +1,6 @@
 """Child processes: every program that scuttled runs is a `Child`.
 
-A child has its own process group, so that it can be ended together with all that it has started.
+A child has its own process group, so that it can be ended together with its descendants.
 """
 
 import os
@@ -16,9 +16,9 @@ from subprocess import Popen, TimeoutExpired
 from typing import Any
 from weakref import WeakSet
 
-# What is sent to a child that has to end, and the seconds that it then has. A second SIGTERM makes
+# The signals that stop a child, each with the seconds to wait after it. A second SIGTERM makes
 # `scuttled on` kill the program that it runs, which has its own group.
-ENDING = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5.0))
+STOP_SIGNALS = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5.0))
 POLL_S = 0.02  # interval of checks whether it has ended
 
 
@@ -34,7 +34,7 @@ class Child(Popen[bytes]):
         """
         self.shares_terminal = shares_terminal
         super().__init__(argv, process_group=None if shares_terminal else 0, **options)
-        _started.add(self)
+        _children.add(self)
 
     @property
     def target(self) -> int:
@@ -57,27 +57,27 @@ class Child(Popen[bytes]):
             return None
         return self.returncode if self.returncode >= 0 else 128 - self.returncode
 
-    def ending(self) -> Iterator[None]:
-        """End it with all that it has started. Yields whenever the caller should sleep for POLL_S.
+    def stop_steps(self) -> Iterator[None]:
+        """Stop the child and its descendants. Yields whenever the caller should sleep for POLL_S.
 
-        A process may remain: one that waits for a dead disk cannot be ended.
+        A process may remain: one that waits for a dead disk cannot be killed.
         """
-        for number, patience_s in ENDING:
-            deadline = time.monotonic() + patience_s
+        for signum, timeout_s in STOP_SIGNALS:
+            deadline = time.monotonic() + timeout_s
             with suppress(OSError):  # no process is left, or it belongs to another user
-                os.kill(self.target, number)
+                os.kill(self.target, signum)
                 while time.monotonic() < deadline:
-                    self.poll()
-                    os.kill(self.target, 0)
+                    self.poll()  # reap the child, since a zombie still counts as a process
+                    os.kill(self.target, 0)  # raises once the whole group is gone
                     yield
 
     def end(self) -> None:
-        """Do the same, and sleep meanwhile."""
-        for _ in self.ending():
+        """Stop the child and its descendants, and block until they are gone; see `stop_steps`."""
+        for _ in self.stop_steps():
             time.sleep(POLL_S)
 
 
-_started: WeakSet[Child] = WeakSet()
+_children: WeakSet[Child] = WeakSet()
 
 
 def output_of(argv: Sequence[str], within_s: float) -> bytes | None:
@@ -88,11 +88,11 @@ def output_of(argv: Sequence[str], within_s: float) -> bytes | None:
         return None
     with child:
         try:
-            printed, _ = child.communicate(timeout=within_s)
+            output, _ = child.communicate(timeout=within_s)
         except TimeoutExpired:
             child.kill()
             return None
-    return None if child.returncode else printed
+    return None if child.returncode else output
 
 
 def own_command() -> list[str]:
@@ -101,19 +101,19 @@ def own_command() -> list[str]:
     The option -P keeps Python from importing modules from the working directory, where a user may
     have a random.py. It is omitted if scuttled itself is imported from there.
     """
-    here = False
+    imports_from_cwd = False
     with suppress(FileNotFoundError):  # the working directory may have been removed
-        here = sys.path[0] in ("", os.getcwd())
-    return [sys.executable, *([] if here else ["-P"]), "-m", "scuttled"]
+        imports_from_cwd = sys.path[0] in ("", os.getcwd())
+    return [sys.executable, *([] if imports_from_cwd else ["-P"]), "-m", "scuttled"]
 
 
 def reap_orphans() -> None:
     """Reap processes that others left behind, so that they do not stay as zombies.
 
-    Process 1 of a container inherits them. Our own children are left to those who wait for them.
+    Process 1 of a container inherits them. A `Child` is not reaped here: its owner waits for it.
     """
-    ours = {child.pid for child in _started if child.returncode is None}
+    child_pids = {child.pid for child in _children if child.returncode is None}
     with suppress(ChildProcessError):
         options = os.WEXITED | os.WNOHANG | os.WNOWAIT
-        while (ended := os.waitid(os.P_ALL, 0, options)) and ended.si_pid not in ours:
+        while (ended := os.waitid(os.P_ALL, 0, options)) and ended.si_pid not in child_pids:
             os.waitpid(ended.si_pid, os.WNOHANG)

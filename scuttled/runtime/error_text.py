@@ -7,7 +7,7 @@ from scuttled.errors import ConfigError
 
 
 def first_error(error: BaseException) -> BaseException:
-    """Return the first error in a group, however deeply nested, or `error` itself if it is none."""
+    """Return the first error in a group, however deeply nested, or `error` if it is not a group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error

@@ -1,6 +1,6 @@
 """Histogram of durations that is cheap enough to be always on.
 
-So a slow phase can still be examined after it has passed.
+A slow phase can therefore be examined after it has passed.
 """
 
 from bisect import bisect_left

@@ -80,9 +80,9 @@ class LogRing:
             # Count the line first: a finalizer that runs before the next statement may log, too.
             self.end += 1
             self._lines.append(KeptLine(number, time_ms, level, logger, message))
-            self._bytes += _size(message)
+            self._bytes += _utf8_size(message)
             while len(self._lines) > LINES_MAX or self._bytes > BYTES_MAX:
-                self._bytes -= _size(self._lines.popleft().message)
+                self._bytes -= _utf8_size(self._lines.popleft().message)
         self.readers.wake()
 
     def since(self, number: int) -> list[KeptLine]:
@@ -93,41 +93,42 @@ class LogRing:
         return lines[max(0, number - first) :]
 
 
-def _size(message: str) -> int:
+def _utf8_size(message: str) -> int:
     return len(message) if message.isascii() else len(message.encode())
 
 
 # --- repeated lines are counted, and logged once a minute with their number ---
 #
-# Two limits apply, each for a minute: to lines that differ only in ports and numbers, and to
-# lines of one origin, which is the place in the code, so a peer can't invent new ones. Both are
-# low for what strangers cause (`extra=FROM_STRANGERS`): a port scan is worth one line, and so is
-# a second cause of trouble. Digits in names count, and so do addresses, except those of
-# strangers: forty peers that connect are forty lines.
+# Two limits apply per minute. One is for similar lines, which differ only in ports and numbers. The
+# other is for lines of one origin. That is the place in the code, so a peer can't invent new ones.
+#
+# Lines with different names or addresses are not similar: forty peers that connect get forty lines.
+# For lines that strangers cause (`extra=FROM_STRANGERS`), both limits are lower, and addresses and
+# all digits are ignored: a port scan gets one line, and a different error gets another.
 
 MINUTE_S = 60.0
-SAME_MAX = 5  # lines a minute that differ only in numbers
-TROUBLE_MAX = 2  # the same for warnings and errors
+SIMILAR_MAX = 5  # lines a minute that differ only in numbers
+SIMILAR_WARNINGS_MAX = 2  # the same for warnings and errors
 ORIGIN_MAX = 100  # lines a minute from one place in the code, whatever their text
 STRANGERS_MAX = 20  # the same for lines that strangers cause
-KINDS_MAX = 1000  # counted at a time; lines of further kinds are all logged
+KINDS_MAX = 1000  # kinds that are counted at a time; lines of further kinds are all logged
 
 FROM_STRANGERS = {"from_strangers": True}
 # Matches a port after a host, or a number by itself, but not the digits of `web1`, `db-2` or an
 # address.
-_CHANGING = re.compile(r"(?<=[\w\]]):[0-9]+\b|(?<![\w.:-])[0-9]+(?:\.[0-9]+)?(?![\w.:-])")
-_CHANGING_OF_STRANGERS = re.compile(r"\[[0-9a-f:.]+\]|[0-9]+")  # addresses, and all digits
+_VARIABLE_PARTS = re.compile(r"(?<=[\w\]]):[0-9]+\b|(?<![\w.:-])[0-9]+(?:\.[0-9]+)?(?![\w.:-])")
+_VARIABLE_PARTS_OF_STRANGERS = re.compile(r"\[[0-9a-f:.]+\]|[0-9]+")  # addresses, and all digits
 
 
 @dataclass(slots=True)
 class _Kind:
     """Lines that count as the same, during one minute."""
 
-    began_s: float
-    most: int
+    started_s: float
+    limit: int  # lines that may be logged in this minute
     logged: int = 0
     last: logging.LogRecord | None = None  # the last one that was not logged
-    held_back: int = 0
+    suppressed: int = 0
 
 
 class Repeats:
@@ -141,68 +142,70 @@ class Repeats:
         if record.levelno <= logging.DEBUG:
             return True
         if getattr(record, "from_strangers", False):
-            changing, limits = _CHANGING_OF_STRANGERS, (1, STRANGERS_MAX)
+            variable_parts = _VARIABLE_PARTS_OF_STRANGERS
+            limits = (1, STRANGERS_MAX)
         else:
-            is_trouble = record.levelno >= logging.WARNING
-            changing, limits = _CHANGING, (TROUBLE_MAX if is_trouble else SAME_MAX, ORIGIN_MAX)
-        texts = (changing.sub("", record.getMessage()), ("origin", record.msg))
-        for text, most in zip(texts, limits, strict=True):
+            is_warning = record.levelno >= logging.WARNING
+            variable_parts = _VARIABLE_PARTS
+            limits = (SIMILAR_WARNINGS_MAX if is_warning else SIMILAR_MAX, ORIGIN_MAX)
+        texts = (variable_parts.sub("", record.getMessage()), ("origin", record.msg))
+        for text, limit in zip(texts, limits, strict=True):
             key = (record.name, record.levelno, text)
             kind = self._kinds.get(key)
             if kind is None:
                 if len(self._kinds) >= KINDS_MAX:
                     continue
-                kind = self._kinds[key] = _Kind(now_s, most)
-            if kind.logged >= kind.most:
-                kind.held_back += 1
+                kind = self._kinds[key] = _Kind(now_s, limit)
+            if kind.logged >= kind.limit:
+                kind.suppressed += 1
                 kind.last = record
                 return False
             kind.logged += 1
         return True
 
     def due(self, now_s: float) -> list[tuple[logging.LogRecord, int]]:
-        """Return the last record and the count of lines that were held back.
+        """Return the last record and the number of suppressed lines of each kind.
 
         Only minutes that are over are included: all of them at `math.inf`.
         """
-        found = []
+        repeats = []
         for key, kind in list(self._kinds.items()):
-            if now_s - kind.began_s < MINUTE_S:
+            if now_s - kind.started_s < MINUTE_S:
                 continue
             if kind.last is None:
                 del self._kinds[key]
                 continue
-            found.append((kind.last, kind.held_back))
+            repeats.append((kind.last, kind.suppressed))
             # The lines are still repeated, so the next minute starts with its limit used up.
-            self._kinds[key] = _Kind(now_s, kind.most, logged=kind.most)
-        return found
+            self._kinds[key] = _Kind(now_s, kind.limit, logged=kind.limit)
+        return repeats
 
 
 # --- output that does not block ---
 #
-# A terminal at Ctrl-S or behind a broken connection, `serve 2>&1 | less`, a container whose log
-# is not collected: at some point the pipe is full, and a blocking write would stop the daemon.
+# A blocking write to a full pipe would stop the daemon. That happens with a terminal after Ctrl-S
+# or behind a broken connection, with `serve 2>&1 | less`, and in a container whose log is not read.
 
 
 class UnblockedOutput:
-    """Takes whole texts. Each is written completely, or counted as left out."""
+    """A stream that never blocks. Each text is written completely, or dropped and counted."""
 
     def __init__(self, stream: TextIO) -> None:
         """Raises OSError if the stream has no file descriptor."""
         self._encoding = stream.encoding
         self._fd = stream.fileno()
-        self._rest = b""  # the unwritten part of the current text
-        self._left_out = 0
+        self._pending = b""  # the unwritten part of the current text
+        self._dropped = 0
         # Releases what was opened for writing. The stream itself stays open.
         self.close: Callable[[], object] = lambda: None
 
     @cached_property
     def _write(self) -> Callable[[bytes], int]:
-        """Writes some bytes at once, or raises BlockingIOError.
+        """A function that writes some bytes at once, or raises BlockingIOError.
 
         O_NONBLOCK would apply to every process that shares a terminal or pipe, such as the shell.
-        So these are opened a second time: for the first text, since before that, the daemon
-        examines which descriptors it was given (systemd).
+        So these are opened a second time. That is delayed until the first text, because the daemon
+        must first examine the descriptors that systemd has passed to it.
         """
         mode = os.fstat(self._fd).st_mode
         if stat.S_ISSOCK(mode):
@@ -213,47 +216,47 @@ class UnblockedOutput:
             flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
             # This fails for another user's terminal, or without Linux: then writes may block.
             with suppress(OSError):
-                again = os.open(f"/proc/self/fd/{self._fd}", flags)
-                self.close = partial(os.close, again)
-                return partial(os.write, again)
+                reopened = os.open(f"/proc/self/fd/{self._fd}", flags)
+                self.close = partial(os.close, reopened)
+                return partial(os.write, reopened)
         return partial(os.write, self._fd)
 
     def write(self, text: str) -> None:
         self.flush()
-        if self._rest:
-            self._left_out += 1
+        if self._pending:
+            self._dropped += 1
         else:
-            self._rest = text.encode(self._encoding, "backslashreplace")
+            self._pending = text.encode(self._encoding, "backslashreplace")
             self.flush()
 
     def flush(self) -> None:
         """Write what fits. If the reader is gone, discard the rest."""
         try:
-            while self._rest:
-                self._rest = self._rest[self._write(self._rest) :]
+            while self._pending:
+                self._pending = self._pending[self._write(self._pending) :]
         except BlockingIOError:
             pass
         except OSError as error:
             if error.errno not in (ENOSPC, EDQUOT):  # a full disk may take more later
-                self._rest = b""
+                self._pending = b""
 
-    def take_left_out(self) -> int:
-        """Return how many texts were left out, and count from 0 again.
+    def take_dropped(self) -> int:
+        """Return how many texts were dropped, and reset the count.
 
         While the output is still blocked this returns 0, so that the count can be written when it
         is reported.
         """
         self.flush()
-        if self._rest:
+        if self._pending:
             return 0
-        count, self._left_out = self._left_out, 0
+        count, self._dropped = self._dropped, 0
         return count
 
 
 # --- formats ---
 
 
-# Those of syslog, by level. The lowest is 7.
+# The syslog priority of each level. All others have 7 (debug).
 _PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
 
 
@@ -261,13 +264,13 @@ class LogFormatter(logging.Formatter):
     """Writes a record as `text`, `journal` or `json`, with its traceback if `tracebacks` is set."""
 
     def __init__(
-        self, form: str, environ: Mapping[str, str] = os.environ, *, tracebacks: bool
+        self, log_format: str, environ: Mapping[str, str] = os.environ, *, tracebacks: bool
     ) -> None:
-        """The form `auto` is `journal` if stderr is the journal's, else `text`."""
+        """The format `auto` is `journal` if stderr is the journal's, else `text`."""
         super().__init__()
-        if form == "auto":
-            form = "journal" if stderr_is_journal(environ) else "text"
-        self._form = form
+        if log_format == "auto":
+            log_format = "journal" if stderr_is_journal(environ) else "text"
+        self._log_format = log_format
         self.shows_tracebacks = tracebacks
 
     def message(self, record: logging.LogRecord) -> str:
@@ -289,7 +292,7 @@ class LogFormatter(logging.Formatter):
         if record.exc_info and self.shows_tracebacks:
             # An exception may quote text of a peer, so it is escaped, too.
             traceback = [*map(one_line, self.formatException(record.exc_info).split("\n"))]
-        if self._form == "json":  # `v`, `time` and `time_ms` are as in the output of commands
+        if self._log_format == "json":  # `v`, `time` and `time_ms` are as in the output of commands
             date = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
             fields: dict[str, object] = {
                 "v": 1,
@@ -301,7 +304,7 @@ class LogFormatter(logging.Formatter):
             }
             return json.dumps(fields | ({"traceback": "\n".join(traceback)} if traceback else {}))
         lines = ["\t".join(map(one_line, message.split("\t"))), *traceback]  # tabs are harmless
-        if self._form == "journal":  # which takes each line for a message with its own priority
+        if self._log_format == "journal":  # journald reads each line as a message of its own
             priority = _PRIORITIES.get(record.levelno, 7)
             return "\n".join(f"<{priority}>{line}" for line in lines)
         clock = datetime.fromtimestamp(record.created).strftime("%H:%M:%S")
@@ -323,11 +326,11 @@ def stderr_is_journal(environ: Mapping[str, str]) -> bool:
 
 # --- set-up ---
 
-_NUMBERS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)
-_LEVELS = dict(zip(LOG_LEVELS, _NUMBERS, strict=True))
+_LEVEL_NUMBERS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)
+_LEVELS = dict(zip(LOG_LEVELS, _LEVEL_NUMBERS, strict=True))
 # Lines from this level on are kept in memory, whatever the level of stderr: to find a cause, an
 # operator needs the lines before it.
-KEPT_FROM = logging.INFO
+RING_LEVEL = logging.INFO
 
 
 class DaemonLog(logging.StreamHandler[Any]):
@@ -346,7 +349,7 @@ class DaemonLog(logging.StreamHandler[Any]):
         super().__init__(output)
         self.formatter: LogFormatter = formatter
         self.kept = LogRing()
-        self.written_from = logging.NOTSET  # lowest level that is written to the stream
+        self.stream_level = logging.NOTSET  # lowest level that is written to the stream
         self._repeats = Repeats()
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -358,11 +361,12 @@ class DaemonLog(logging.StreamHandler[Any]):
 
     def _log(self, record: logging.LogRecord) -> None:
         names = (name for name in reversed(LOG_LEVELS) if record.levelno >= _LEVELS[name])
+        level = next(names, "debug")
         message = _WITHOUT_TRACEBACK.message(record)
-        self.kept.append(int(record.created * 1000), next(names, "debug"), record.name, message)
-        if record.levelno < self.written_from:
+        self.kept.append(int(record.created * 1000), level, record.name, message)
+        if record.levelno < self.stream_level:
             return
-        if isinstance(self.stream, UnblockedOutput) and (count := self.stream.take_left_out()):
+        if isinstance(self.stream, UnblockedOutput) and (count := self.stream.take_dropped()):
             text = (
                 "%d lines are missing here, because the output was not read (hint: scuttled logs)"
             )
@@ -385,9 +389,9 @@ class DaemonLog(logging.StreamHandler[Any]):
 _WITHOUT_TRACEBACK = LogFormatter("text", tracebacks=False)
 
 
-def _logs() -> list[DaemonLog]:
+def _handlers() -> list[DaemonLog]:
     """Return the handler of the daemon, or [] without `set_up_logging`."""
-    return [found for found in logging.getLogger().handlers if isinstance(found, DaemonLog)]
+    return [handler for handler in logging.getLogger().handlers if isinstance(handler, DaemonLog)]
 
 
 def set_up_logging(
@@ -397,7 +401,7 @@ def set_up_logging(
     *,
     tracebacks: bool = False,
 ) -> None:
-    """Log messages from `level` on to stderr, in one of the formats above.
+    """Log messages of `level` and above to stderr, in one of the formats above.
 
     A later call replaces the settings of an earlier one. Warnings of Python are logged, and so are
     errors that can't be raised.
@@ -414,16 +418,16 @@ def change_logging(level: str, log_format: str, environ: Mapping[str, str] = os.
 
     The setting for tracebacks and the counts of repeated lines stay as they are.
     """
-    logging.getLogger().setLevel(min(_LEVELS[level], KEPT_FROM))
-    for log in _logs():
-        log.written_from = _LEVELS[level]
-        tracebacks = log.formatter.shows_tracebacks
-        log.formatter = LogFormatter(log_format, environ, tracebacks=tracebacks)
+    logging.getLogger().setLevel(min(_LEVELS[level], RING_LEVEL))
+    for handler in _handlers():
+        handler.stream_level = _LEVELS[level]
+        tracebacks = handler.formatter.shows_tracebacks
+        handler.formatter = LogFormatter(log_format, environ, tracebacks=tracebacks)
 
 
 def kept_lines() -> LogRing:
     """Return the last lines of this process's log. Without `set_up_logging` there are none."""
-    return next((log.kept for log in _logs()), LogRing())
+    return next((handler.kept for handler in _handlers()), LogRing())
 
 
 def log_repeats(*, rest: bool = False) -> None:
@@ -431,13 +435,13 @@ def log_repeats(*, rest: bool = False) -> None:
 
     With `rest`, include the current minute. This is for the end of the process.
     """
-    for log in _logs():
-        log.log_repeats(math.inf if rest else time.monotonic())
+    for handler in _handlers():
+        handler.log_repeats(math.inf if rest else time.monotonic())
 
 
-def _log_unraisable(found: "sys.UnraisableHookArgs") -> None:
+def _log_unraisable(unraisable: "sys.UnraisableHookArgs") -> None:
     """Log an error that can't be raised, such as one in a finalizer."""
-    message = found.err_msg or "ignored"
-    error = found.exc_value
-    info = (type(error), error, found.exc_traceback) if error is not None else None
-    logger.error("%s: %r", message, found.object, exc_info=info)
+    message = unraisable.err_msg or "ignored"
+    error = unraisable.exc_value
+    info = (type(error), error, unraisable.exc_traceback) if error is not None else None
+    logger.error("%s: %r", message, unraisable.object, exc_info=info)

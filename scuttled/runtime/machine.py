@@ -37,13 +37,13 @@ def read_clocks() -> Instant:
 
 # --- addresses by which others may reach this machine ---
 #
-# Only the interfaces know them: a host name often leads to 127.0.1.1, and the route to the
+# Only the interfaces know them: a host name often resolves to 127.0.1.1, and the route to the
 # internet shows one address of many. IPv4 comes from the ioctl SIOCGIFCONF, IPv6 from /proc: both
 # work in a sandboxed unit.
 
 _SIOCGIFCONF = 0x8912
 _IFREQ_BYTES = 40  # size of struct ifreq on 64-bit systems: a name of 16 bytes, then a sockaddr
-_ADDRESS_AT = 20  # offset of the IPv4 address in it, after the name, the family and the port
+_ADDRESS_OFFSET = 20  # offset of the IPv4 address in it, after the name, the family and the port
 _INTERFACES_MAX = 1024
 _IF_INET6 = Path("/proc/self/net/if_inet6")
 
@@ -58,27 +58,27 @@ def own_addresses() -> list[str]:
     IPv4 comes before IPv6, and permanent addresses come before temporary ones. Loopback and
     link-local addresses are left out.
     """
-    found = map(ipaddress.ip_address, dict.fromkeys([*_ipv4(), *_ipv6()]))
+    addresses = map(ipaddress.ip_address, dict.fromkeys([*_ipv4(), *_ipv6()]))
     return [
-        str(each)
-        for each in found
-        if not (each.is_loopback or each.is_link_local or each.is_unspecified or each.is_multicast)
+        str(ip)
+        for ip in addresses
+        if not (ip.is_loopback or ip.is_link_local or ip.is_unspecified or ip.is_multicast)
     ]
 
 
 def _ipv4() -> Iterator[str]:
     """Yield the IPv4 addresses of all interfaces that are up."""
     table = array.array("B", bytes(_IFREQ_BYTES * _INTERFACES_MAX))
-    where, size = table.buffer_info()
+    pointer, size = table.buffer_info()
     try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asker:
-            answer = fcntl.ioctl(asker, _SIOCGIFCONF, struct.pack("iL", size, where))
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            answer = fcntl.ioctl(sock, _SIOCGIFCONF, struct.pack("iL", size, pointer))
     except OSError:
         return
     used = struct.unpack("iL", answer)[0]
-    for at in range(0, used - _IFREQ_BYTES + 1, _IFREQ_BYTES):
-        begin = at + _ADDRESS_AT
-        yield socket.inet_ntop(socket.AF_INET, table[begin : begin + 4].tobytes())
+    for offset in range(0, used - _IFREQ_BYTES + 1, _IFREQ_BYTES):
+        start = offset + _ADDRESS_OFFSET
+        yield socket.inet_ntop(socket.AF_INET, table[start : start + 4].tobytes())
 
 
 def _ipv6() -> Iterator[str]:
@@ -105,20 +105,20 @@ def machine_marks() -> list[str]:
 
     A container has no cards.
     """
-    found = [socket.gethostname().partition(".")[0] or NO_NAME]
+    marks = [socket.gethostname().partition(".")[0] or NO_NAME]
     # Virtual devices have no `device` entry. They are skipped, since their address changes at each
     # boot.
     for device in sorted(NETWORK.glob("*/device")):
         address = read_proc(device.parent / "address").strip()
         if address and address != NO_ADDRESS:
-            found.append(address)
-    return found
+            marks.append(address)
+    return marks
 
 
 def is_other_machine(before: Sequence[str], now: Sequence[str]) -> bool:
     """Return whether the marks belong to two machines.
 
-    That is so if the names differ, or if both have network cards and none in common.
+    They do if the names differ, or if both have network cards and none in common.
     """
     if not (before and now):
         return False
@@ -131,29 +131,29 @@ def is_other_machine(before: Sequence[str], now: Sequence[str]) -> bool:
 # --- memory that a process may use before the kernel ends it ---
 
 PROC = Path("/proc")
-GROUPS = Path("/sys/fs/cgroup")
+CGROUPS = Path("/sys/fs/cgroup")
 
 
-def memory_limit(pid: int, proc: Path = PROC, groups: Path = GROUPS) -> int | None:
+def memory_limit(pid: int, proc: Path = PROC, cgroups: Path = CGROUPS) -> int | None:
     """Return how many bytes the process can use, or None if no limit is known."""
     memory = re.findall(r"(?m)^MemTotal: +(\d+) kB", read_proc(proc / "meminfo"))
     limits = [int(kilobytes) * 1024 for kilobytes in memory]
-    return min([*limits, *_of_groups(pid, proc, groups)], default=None)
+    return min([*limits, *_cgroup_limits(pid, proc, cgroups)], default=None)
 
 
-def _of_groups(pid: int, proc: Path, groups: Path) -> Iterator[int]:
+def _cgroup_limits(pid: int, proc: Path, cgroups: Path) -> Iterator[int]:
     """Yield the limits of the process's cgroup and of all groups above it (cgroup v1 or v2)."""
     for line in read_proc(proc / str(pid) / "cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers == "":
-            root, file = groups, "memory.max"
+            root, file = cgroups, "memory.max"
         elif "memory" in controllers.split(","):
-            root, file = groups / "memory", "memory.limit_in_bytes"
+            root, file = cgroups / "memory", "memory.limit_in_bytes"
         else:
             continue
         group = root / path.lstrip("/")
-        for place in (group, *group.parents):
-            if place.is_relative_to(root):
-                limit = read_proc(place / file).strip()
+        for directory in (group, *group.parents):
+            if directory.is_relative_to(root):
+                limit = read_proc(directory / file).strip()
                 if limit.isdigit():  # else "max", or no such file
                     yield int(limit)

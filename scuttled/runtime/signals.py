@@ -18,10 +18,10 @@ from types import FrameType
 
 import trio
 
-STOPPING = (signal.SIGTERM, signal.SIGINT)
-HANDLED = (*STOPPING, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+HANDLED = (*STOP_SIGNALS, signal.SIGHUP)
 # Capacity of a pipe. Each signal writes one byte, which is dropped if the pipe is full.
-WAKE_BYTES = 65536
+PIPE_BYTES = 65536
 
 
 class StopAsked(BaseException):
@@ -37,37 +37,38 @@ class Signals:
     def __init__(self) -> None:
         # Signals that have not arrived. The handler is this dict's `pop`: it removes the signal,
         # and keeps no reference to the frame that it receives.
-        self._awaited: dict[int, FrameType | None] = dict.fromkeys(HANDLED)
-        self._stop: int | None = None
-        self._woken: int | None = None  # the read end of the pipe
+        self._not_arrived: dict[int, FrameType | None] = dict.fromkeys(HANDLED)
+        self._stop_signal: int | None = None
+        self._wakeup_fd: int | None = None  # the read end of the pipe
 
     @property
     def stop(self) -> int | None:
         """The first signal that asked the daemon to stop, or None."""
-        if self._stop is None:
-            self._stop = next((number for number in self._arrived() if number in STOPPING), None)
-        return self._stop
+        if self._stop_signal is None:
+            stops = (number for number in self._arrived() if number in STOP_SIGNALS)
+            self._stop_signal = next(stops, None)
+        return self._stop_signal
 
     def _arrived(self) -> list[int]:
         """Return the signals that arrived and are not handled yet, those that ask to stop first."""
-        return [number for number in HANDLED if number not in self._awaited]
+        return [number for number in HANDLED if number not in self._not_arrived]
 
     def check(self) -> None:
-        """Raise StopAsked if a signal asked to stop. For work that can be started again."""
+        """Raise StopAsked if a signal asked to stop. Call this in work that is safe to abandon."""
         if self.stop is not None:
             raise StopAsked
 
     async def next(self) -> int:
         """Wait for the next signal and return its number. Repeated signals are returned once."""
-        if self._woken is None:
+        if self._wakeup_fd is None:
             await trio.sleep_forever()
         while not self._arrived():
-            await trio.lowlevel.wait_readable(self._woken)
-            os.read(self._woken, WAKE_BYTES)
+            await trio.lowlevel.wait_readable(self._wakeup_fd)
+            os.read(self._wakeup_fd, PIPE_BYTES)
         number = self._arrived()[0]
         if self.stop is not None:
-            _ignore()
-        self._awaited[number] = None
+            _ignore_term_and_hup()
+        self._not_arrived[number] = None  # handled, so it can arrive again
         return number
 
     @contextmanager
@@ -81,25 +82,25 @@ class Signals:
         if threading.current_thread() is not threading.main_thread():
             yield self
             return
-        self._woken, waking = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        woken_before = signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
-        before = {number: signal.signal(number, self._awaited.pop) for number in HANDLED}
+        self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        old_wakeup_fd = signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
+        old_handlers = {number: signal.signal(number, self._not_arrived.pop) for number in HANDLED}
         try:
             yield self
         except BaseException:
-            for number, action in before.items():
-                signal.signal(number, action)
+            for number, handler in old_handlers.items():
+                signal.signal(number, handler)
             raise
         else:
-            _ignore()
-            signal.signal(signal.SIGINT, before[signal.SIGINT])
+            _ignore_term_and_hup()
+            signal.signal(signal.SIGINT, old_handlers[signal.SIGINT])
         finally:
-            signal.set_wakeup_fd(woken_before)
-            os.close(self._woken)
-            os.close(waking)
-            self._woken = None
+            signal.set_wakeup_fd(old_wakeup_fd)
+            os.close(self._wakeup_fd)
+            os.close(write_fd)
+            self._wakeup_fd = None
 
 
-def _ignore() -> None:
+def _ignore_term_and_hup() -> None:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)

@@ -2,8 +2,8 @@
 
 Each function reads the environment variables that systemd sets, and does nothing without them. They
 avoid three mistakes that other daemons make: sending READY=1 only when there are peers, so that a
-lone node is killed as a failed start; sending WATCHDOG=1 from a timer that goes on while the event
-loop is stuck; and ignoring LISTEN_PID, so that a child takes the sockets.
+lone node is killed as a failed start; sending WATCHDOG=1 from a timer that still runs when the
+event loop is stuck; and ignoring LISTEN_PID, so that a child takes the sockets.
 """
 
 import logging
@@ -19,18 +19,18 @@ from scuttled.units import format_names
 logger = logging.getLogger(__name__)
 
 CONTROL = "control"  # the FileDescriptorName of the control socket
-GOSSIP = "gossip"  # that of the sockets that peers dial: one for IPv4 and one for IPv6, or more
-LEFT = "left"  # a file in RuntimeDirectory=, whose name the units contain, too
+GOSSIP = "gossip"  # the name of the sockets that peers dial; there may be several (IPv4, IPv6)
+LEFT = "left"  # in RuntimeDirectory=; the units refer to this name, too
 FIRST_FD = 3  # SD_LISTEN_FDS_START
 LISTEN_FDS_MAX = 1024  # descriptors that are examined; a larger number is a mistake
 NUMBER_DIGITS_MAX = 18
-# Shortest interval between signs of life. Within less time, a stuck event loop can't be recognized.
+# Shortest interval between two WATCHDOG=1. A stuck event loop can't be detected in less time.
 WATCHDOG_S_MIN = 0.05
 UNIT_FOLDERS = ("/etc/systemd/system", "/run/systemd/system")  # where units are enabled
 USER_UNIT_FOLDERS = ("/etc/systemd/user", os.path.expanduser("~/.config/systemd/user"))
-USER_CALL = "systemctl --user"
-NOTIFY_TIMEOUT_S = 1.0  # systemd reads at once; if it does not, the daemon goes on
-_ONCE = ("READY=", "STOPPING=", "RELOADING=")  # sent only once, so worth a wait
+USER_SYSTEMCTL = "systemctl --user"
+NOTIFY_TIMEOUT_S = 1.0  # systemd reads at once; if it does not, the daemon continues
+_ONE_SHOT_FIELDS = ("READY=", "STOPPING=", "RELOADING=")  # sent only once, so worth a wait
 
 
 def listens(environ: Mapping[str, str]) -> bool:
@@ -49,7 +49,7 @@ def notify(fields: str, environ: Mapping[str, str]) -> bool:
     address = "\0" + path[1:] if path.startswith("@") else path
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-            sock.settimeout(NOTIFY_TIMEOUT_S if fields.startswith(_ONCE) else 0)
+            sock.settimeout(NOTIFY_TIMEOUT_S if fields.startswith(_ONE_SHOT_FIELDS) else 0)
             sock.sendto(fields.encode("utf-8", "replace"), os.fsencode(address))
     except OSError:
         return False
@@ -60,7 +60,7 @@ def reloading() -> str:
     """Return the fields that announce the start of a reload.
 
     They must be in one datagram, and the time must be that of the monotonic clock. Otherwise
-    systemd takes the reload for one that never ends.
+    systemd never considers the reload finished.
     """
     return f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}"
 
@@ -70,9 +70,9 @@ def watchdog_interval_s(environ: Mapping[str, str], pid: int) -> float | None:
 
     Returns None if there is no watchdog for the process `pid`.
     """
-    allowed_us = _number(environ, "WATCHDOG_USEC")
-    ours = _number(environ, "WATCHDOG_PID") in (None, pid)
-    return max(allowed_us / 2_000_000, WATCHDOG_S_MIN) if allowed_us and ours else None
+    allowed_us = _read_int(environ, "WATCHDOG_USEC")
+    is_for_pid = _read_int(environ, "WATCHDOG_PID") in (None, pid)
+    return max(allowed_us / 2_000_000, WATCHDOG_S_MIN) if allowed_us and is_for_pid else None
 
 
 def inherited_sockets(
@@ -85,26 +85,26 @@ def inherited_sockets(
     are left alone, with a warning.
 
     The sockets are non-blocking, and children do not inherit them. The variables are removed. Never
-    unlink the paths of the sockets and never shut them down: systemd goes on listening on them.
+    unlink the paths of the sockets and never shut them down: systemd keeps listening on them.
     """
-    is_ours = _number(environ, "LISTEN_PID") == pid
-    count = _number(environ, "LISTEN_FDS") or 0
+    is_for_pid = _read_int(environ, "LISTEN_PID") == pid
+    count = _read_int(environ, "LISTEN_FDS") or 0
     names = environ.get("LISTEN_FDNAMES", "").split(":")
     for variable in ("LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"):
         environ.pop(variable, None)
     sockets: dict[str, list[socket.socket]] = {}
-    unfit: list[str] = []
-    for at in range(min(count, LISTEN_FDS_MAX) if is_ours else 0):
-        name = names[at] if at < len(names) and names[at] else "unknown"
+    unusable: list[str] = []
+    for index in range(min(count, LISTEN_FDS_MAX) if is_for_pid else 0):
+        name = names[index] if index < len(names) and names[index] else "unknown"
         try:
-            adopted = _adopt(FIRST_FD + at, name)
+            adopted = _adopt(FIRST_FD + index, name)
         except (OSError, ValueError) as error:
-            why = error.strerror if isinstance(error, OSError) else error
-            unfit.append(f"descriptor {FIRST_FD + at} ({name:.40}): {why}")
+            reason = error.strerror if isinstance(error, OSError) else error
+            unusable.append(f"descriptor {FIRST_FD + index} ({name:.40}): {reason}")
         else:
             sockets.setdefault(name, []).append(adopted)
-    if unfit:
-        logger.warning("ignoring unusable descriptors in LISTEN_FDS: %s", format_names(unfit))
+    if unusable:
+        logger.warning("ignoring unusable descriptors in LISTEN_FDS: %s", format_names(unusable))
     return sockets
 
 
@@ -116,23 +116,23 @@ def service_of(cgroups: str) -> tuple[str, str]:
     """
     units = (line.rpartition("/")[2] for line in cgroups.splitlines())
     service = next((unit for unit in units if unit.endswith(".service")), "")
-    return service, USER_CALL if "/user.slice" in cgroups else "sudo systemctl"
+    return service, USER_SYSTEMCTL if "/user.slice" in cgroups else "sudo systemctl"
 
 
-def idle_gossip_units(service: str, call: str) -> list[str]:
+def idle_gossip_units(service: str, systemctl: str) -> list[str]:
     """Return the enabled socket units that open the gossip port of a service.
 
     If its process was given no sockets, these units did not start: systemd gives up on the sockets
     of a service that fails repeatedly, and a port may be taken.
     """
     wanted = {f"FileDescriptorName={GOSSIP}", f"Service={service}"}
-    found = set()
-    for folder in USER_UNIT_FOLDERS if call == USER_CALL else UNIT_FOLDERS:
+    units = set()
+    for folder in USER_UNIT_FOLDERS if systemctl == USER_SYSTEMCTL else UNIT_FOLDERS:
         for link in Path(folder).glob("*.wants/*.socket"):
             with suppress(OSError):
                 if wanted <= set(link.read_text("utf-8", "replace").splitlines()):
-                    found.add(link.name)
-    return sorted(found)
+                    units.add(link.name)
+    return sorted(units)
 
 
 def note_leaving(environ: Mapping[str, str], *, leaves: bool) -> None:
@@ -144,7 +144,10 @@ def note_leaving(environ: Mapping[str, str], *, leaves: bool) -> None:
     if folder := environ.get("RUNTIME_DIRECTORY"):  # our units have one
         with suppress(OSError):
             left = Path(folder, LEFT)
-            left.touch() if leaves else left.unlink()
+            if leaves:
+                left.touch()
+            else:
+                left.unlink()
 
 
 def _adopt(fd: int, name: str) -> socket.socket:
@@ -156,10 +159,10 @@ def _adopt(fd: int, name: str) -> socket.socket:
     try:
         if not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
             raise ValueError("not a listening socket")
-        streams = sock.type == socket.SOCK_STREAM
-        if name == CONTROL and not (streams and sock.family == socket.AF_UNIX):
+        is_stream = sock.type == socket.SOCK_STREAM
+        if name == CONTROL and not (is_stream and sock.family == socket.AF_UNIX):
             raise ValueError("not a Unix stream socket")
-        if name == GOSSIP and not streams:
+        if name == GOSSIP and not is_stream:
             raise ValueError("not a stream socket")
     except BaseException:
         sock.detach()
@@ -169,7 +172,7 @@ def _adopt(fd: int, name: str) -> socket.socket:
     return sock
 
 
-def _number(environ: Mapping[str, str], variable: str) -> int | None:
+def _read_int(environ: Mapping[str, str], variable: str) -> int | None:
     text = environ.get(variable, "")
-    sane = text.isascii() and text.isdigit() and len(text) <= NUMBER_DIGITS_MAX
-    return int(text) if sane else None
+    is_valid = text.isascii() and text.isdigit() and len(text) <= NUMBER_DIGITS_MAX
+    return int(text) if is_valid else None

@@ -18,7 +18,9 @@ WITH_CHILDREN = "sleep 600 & (sleep 600 &); echo begun; sleep 600"
 
 @pytest.mark.parametrize("ignores", ["", "trap '' TERM; "])
 def test_a_child_ends_with_all_that_it_has_started(monkeypatch, ignores):
-    monkeypatch.setattr(children, "ENDING", [(number, 0.1) for number, _ in children.ENDING])
+    monkeypatch.setattr(
+        children, "STOP_SIGNALS", [(number, 0.1) for number, _ in children.STOP_SIGNALS]
+    )
     with Child(["sh", "-c", f"{ignores}{WITH_CHILDREN}"], stdout=subprocess.PIPE) as child:
         assert child.stdout.readline() == b"begun\n"
         child.end()

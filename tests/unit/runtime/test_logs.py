@@ -14,7 +14,13 @@ import pytest
 from support.volumes import fill, volume
 
 from scuttled.runtime import logs
-from scuttled.runtime.logs import TROUBLE_MAX, LogRing, Repeats, UnblockedOutput, set_up_logging
+from scuttled.runtime.logs import (
+    SIMILAR_WARNINGS_MAX,
+    LogRing,
+    Repeats,
+    UnblockedOutput,
+    set_up_logging,
+)
 
 logger = logging.getLogger("scuttled.gossip.gossip")
 LEVELS = ("debug", "info", "warning", "error", "critical")
@@ -146,7 +152,12 @@ def logged(repeats, records, at_s=0.0):
 
 @pytest.mark.parametrize(
     ("level", "most"),
-    [("INFO", logs.SAME_MAX), ("WARNING", TROUBLE_MAX), ("ERROR", TROUBLE_MAX), ("DEBUG", 100)],
+    [
+        ("INFO", logs.SIMILAR_MAX),
+        ("WARNING", SIMILAR_WARNINGS_MAX),
+        ("ERROR", SIMILAR_WARNINGS_MAX),
+        ("DEBUG", 100),
+    ],
 )
 def test_lines_that_differ_only_in_numbers_are_the_same(level, most):
     repeats, level = Repeats(), getattr(logging, level)
@@ -182,7 +193,7 @@ def test_repeats_are_counted_each_minute():
     logged(repeats, full(95))
     assert repeats.due(logs.MINUTE_S - 1) == []
     ((last, count),) = repeats.due(logs.MINUTE_S)
-    assert (last.getMessage(), count) == ("full", 95 - TROUBLE_MAX)
+    assert (last.getMessage(), count) == ("full", 95 - SIMILAR_WARNINGS_MAX)
     assert logged(repeats, full(7), logs.MINUTE_S + 1) == 0
     ((_, count),) = repeats.due(2 * logs.MINUTE_S)
     assert count == 7
@@ -252,13 +263,13 @@ def test_writing_never_blocks_and_lines_stay_whole(ends):
     output = UnblockedOutput(stream)
     for _ in range(20_000):
         output.write(LINE)
-    assert output.take_left_out() == 0, "while there is no room to report it"
+    assert output.take_dropped() == 0, "while there is no room to report it"
     lines = read(reader)
     output.flush()  # the rest of the last one
     lines += read(reader)
     written = lines.count(LINE)
     assert lines == written * LINE
-    assert (output.take_left_out(), output.take_left_out()) == (20_000 - written, 0)
+    assert (output.take_dropped(), output.take_dropped()) == (20_000 - written, 0)
     output.write("and on\n")
     assert read(reader) == "and on\n"
     is_blocking = not fcntl.fcntl(stream.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK
@@ -289,7 +300,7 @@ def test_a_closed_reader_is_no_error():
             output.write(LINE)
         os.close(reader)
         output.write(LINE)
-        assert output.take_left_out() > 0
+        assert output.take_dropped() > 0
         output.close()
 
 
@@ -301,7 +312,7 @@ def test_a_line_for_a_full_disk_is_written_once_there_is_room(tmp_path):
         stream.seek(4096)  # behind the block that it has
         output.write(LINE)
         output.write(LINE)
-        assert output.take_left_out() == 0, "while there is no room to report it"
+        assert output.take_dropped() == 0, "while there is no room to report it"
         filler.unlink()
-        assert output.take_left_out() == 1
+        assert output.take_dropped() == 1
         assert (tmp_path / "log").read_text().endswith(f"\0{LINE}")
