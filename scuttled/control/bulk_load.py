@@ -8,7 +8,7 @@ one transaction. So if the caller or the daemon is killed, either all is written
 `load` by itself is a bulk of one request, and answered with its counts only.
 
 `mode` and `dry_run` of the last request apply to all, and its answer has the counts of each model.
-It fails if `held` is not the number of the earlier requests, some of which were lost with another
+It fails if `held` differs from the number of earlier requests, as when some were lost with another
 connection. Without `held`, it fails if one of them has failed.
 
 Whether a key is written depends on its current value on this node. No other write can happen
@@ -35,10 +35,10 @@ from scuttled.replica.update import STAMP_BYTES, Instant, Source
 
 MODES = ("set", "merge", "missing")  # every key; keys that differ; keys that do not exist
 EXPIRES_MS_MAX = 2**63 - 1
-OTHERS_MAX = 100_000  # requests of a bulk other than `load`
+NON_LOADS_MAX = 100_000  # requests of a bulk other than `load`
 STEP_ENTRIES = 500  # keys that are written without a pause: about 2 ms
 
-Changes = dict[bytes, bytes]  # the change that is to fill each slot; the last one of a key counts
+Changes = dict[bytes, bytes]  # by slot; the last change of a key wins
 
 
 def write_changes(
@@ -51,46 +51,46 @@ def write_changes(
 ) -> dict[str, int]:
     """Write the changes that `mode` selects, or only count them if `dry_run`. Return the counts.
 
-    `model` is None if it does not exist yet.
+    `model` is None if it does not exist yet. The count `left` is of keys that keep their value.
     """
-    due: list[bytes] = []
-    left = expired = deleted = 0
+    to_write: list[bytes] = []
+    skipped = expired = deleted = 0
     for slot, change in changes:
-        if change[0] & EXPIRES and not _slot(change).shown(wall_ms):
+        if change[0] & EXPIRES and not _parse_change(change).shown(wall_ms):
             expired += 1
             continue
         if mode != "set" or change[0] == DELETED:
-            held = None if model is None or model.has_expired(slot) else model.change(slot)
+            current = None if model is None or model.has_expired(slot) else model.change(slot)
             if change[0] == DELETED:
-                if held is None or not _slot(held).shown(wall_ms):
+                if current is None or not _parse_change(current).shown(wall_ms):
                     continue
                 deleted += 1
-            elif held is not None and not _replaces(change, held, mode, wall_ms):
-                left += 1
+            elif current is not None and not _should_replace(change, current, mode, wall_ms):
+                skipped += 1
                 continue
-        due.append(change)
-    if model is not None and due and not dry_run:
-        model.write_all(due, wall_ms)
-    counts = {"count": len(due) - deleted, "left": left, "expired": expired}
+        to_write.append(change)
+    if model is not None and to_write and not dry_run:
+        model.write_all(to_write, wall_ms)
+    counts = {"count": len(to_write) - deleted, "left": skipped, "expired": expired}
     return {**counts, "deleted": deleted} if deleted else counts
 
 
-def _replaces(change: bytes, held: bytes, mode: str, wall_ms: int) -> bool:
-    """True if the mode `merge` or `missing` writes `change` over the change `held`."""
-    if held == change:
+def _should_replace(change: bytes, current: bytes, mode: str, wall_ms: int) -> bool:
+    """True if the mode `merge` or `missing` writes `change` over the change `current`."""
+    if current == change:
         return False
-    there = _slot(held)
-    if not there.shown(wall_ms):
+    current_slot = _parse_change(current)
+    if not current_slot.shown(wall_ms):
         return True
-    return mode == "merge" and there._replace(origin=b"") != _slot(change)
+    return mode == "merge" and current_slot._replace(origin=b"") != _parse_change(change)
 
 
-def _slot(change: bytes) -> Slot:
+def _parse_change(change: bytes) -> Slot:
     """Return the slot that a change fills, without a timestamp."""
     return parse(bytes(STAMP_BYTES) + change, Source(b""))
 
 
-def _size(changes: Iterable[bytes]) -> int:
+def _memory_bytes(changes: Iterable[bytes]) -> int:
     """Return the approximate memory in bytes of slots that these changes fill."""
     sizes = [len(change) for change in changes]
     return sum(sizes) + len(sizes) * (ENTRY_BYTES + STAMP_BYTES)
@@ -104,19 +104,21 @@ class Bulk:
         self.failed = 0  # requests that are missing here, since they failed
         self._loads: dict[str, Changes] = {}  # by model
         # Requests other than `load`, with their arguments.
-        self._others: list[tuple[ControlOperation, dict[str, Any]]] = []
-        self._bytes = 0  # the size of all loads
+        self._other_requests: list[tuple[ControlOperation, dict[str, Any]]] = []
+        self._load_bytes = 0  # the size of all loads
         self._call_bytes = 0  # the size of the arguments of all calls
 
     def _check_size(self, node: Node) -> None:
-        """Raise StorageError if this can't fit, even if it replaces data."""
-        size = self._bytes + self._call_bytes
+        """Raise StorageError if the bulk can't fit, even if it replaces all existing data."""
+        size = self._load_bytes + self._call_bytes
         if size > 2 * node.capacity.most:
             node.capacity.check_growth(size)
 
     def check_count(self, sent: int) -> None:
-        """Raise Refused if the caller sent more requests than are here: a client that reconnects
-        by itself, or ignores an error, would otherwise write only a part of a bulk.
+        """Raise Refused unless all `sent` requests have arrived.
+
+        Otherwise a client that reconnects by itself, or ignores an error, would write only a part
+        of a bulk.
         """
         if sent != self.count:
             raise Refused(
@@ -142,9 +144,9 @@ class Bulk:
                 raise UsageError(
                     f"{name} can't have more (allowed: load, call, model_create, model_drop)"
                 )
-        if len(self._others) >= OTHERS_MAX:
-            raise UsageError(f"too many requests with more besides load (at most {OTHERS_MAX})")
-        self._others.append((operation, arguments))
+        if len(self._other_requests) >= NON_LOADS_MAX:
+            raise UsageError(f"too many requests with more besides load (at most {NON_LOADS_MAX})")
+        self._other_requests.append((operation, arguments))
         self.count += 1
 
     def load(
@@ -159,20 +161,20 @@ class Bulk:
         delete: Sequence[Any],
         **_: object,
     ) -> None:
-        """Check the keys of a `load`, and keep what they are to become. Raises ScuttledError."""
-        known = _known_map(node, model)
+        """Check the keys of a `load`, and keep their changes. Raises ScuttledError."""
+        existing = _existing_map(node, model)
         if len(pairs) % 2:
             raise UsageError("load needs pairs: [key, value, key, value, ...]")
         count = len(pairs) // 2
-        times = [None] * count if expires_ms is None else expires_ms
-        if not isinstance(times, list) or len(times) != count:
+        expiries = [None] * count if expires_ms is None else expires_ms
+        if not isinstance(expiries, list) or len(expiries) != count:
             raise UsageError(f"load of {count} keys needs {count} expires_ms: [ms, nil, ...]")
-        by_model_ms = known.expires_ms(now.wall_ms) if known is not None else 0
+        default_expires_ms = existing.expires_ms(now.wall_ms) if existing is not None else 0
         changes: Changes = {}
         values = check_values(kind, pairs[1::2])
-        for key, value, ms in zip(pairs[::2], values, times, strict=True):
+        for key, value, ms in zip(pairs[::2], values, expiries, strict=True):
             if ms is None:
-                ms = by_model_ms
+                ms = default_expires_ms
             elif type(ms) is not int or not 0 <= ms <= EXPIRES_MS_MAX:
                 raise UsageError(
                     f"invalid expires_ms {ms!r:.40} (allowed: 0 to {EXPIRES_MS_MAX}, nil)"
@@ -182,106 +184,120 @@ class Bulk:
         for key in delete:
             slot = key_slot(key)
             changes[slot] = make_change(slot, DELETED)
-        held = self._loads.setdefault(model, {})
-        repeated = held.keys() & changes.keys()
-        self._bytes += _size(changes.values()) - _size(held[slot] for slot in repeated)
+        pending = self._loads.setdefault(model, {})
+        repeated = pending.keys() & changes.keys()
+        self._load_bytes += _memory_bytes(changes.values())
+        self._load_bytes -= _memory_bytes(pending[slot] for slot in repeated)
         self._check_size(node)
-        held.update(changes)
+        pending.update(changes)
         self.count += 1
 
     def steps(self, context: Context, mode: str, *, dry_run: bool) -> Work:
-        """Carry out all requests, step by step, and return the answer of the last `load`, whose
-        `mode` and `dry_run` apply to all. After an error, nothing is written."""
+        """Carry out all requests, step by step, and return the answer to the last `load`.
+
+        Its `mode` and `dry_run` apply to all requests. After an error, nothing is written.
+        """
         node, _, now = context
-        only_deletes = not self._others and all(
+
+        # Check everything that can fail before the first write.
+        only_deletes = not self._other_requests and all(
             change[0] == DELETED for changes in self._loads.values() for change in changes.values()
         )
         node.durability.check_writable(frees=only_deletes)
         for name in self._loads:
-            _known_map(node, name)
-        names = {arguments["model"] for _, arguments in self._others}
+            _existing_map(node, name)  # it may have been created with another type meanwhile
+        names = {arguments["model"] for _, arguments in self._other_requests}
         if len(node.models.keys() | self._loads.keys() | names) > MODELS_MAX:
             raise Refused(f"too many models (at most {MODELS_MAX})")
         names |= {name for name, changes in self._loads.items() if changes}
-        growth = self._bytes + (yield from self._try_others(node, now))
+        growth = self._load_bytes + (yield from self._rehearse_others(node, now))
         try:
             node.capacity.check_growth(growth)
-        except StorageError:  # unless it replaces or leaves alone what is there
-            growth -= yield from self._bytes_saved(node, mode)
+        except StorageError:  # it may still fit, if it replaces or skips existing keys
+            growth -= yield from self._reused_bytes(node, mode)
             node.capacity.check_growth(growth)
+
+        # Write in steps. Nothing is saved before the `with` block ends.
         counts = {name: Counter(count=0, left=0, expired=0) for name in self._loads}
         with node.durability.as_one(names):
             for name, changes in self._loads.items():
                 pending = list(changes.items())
-                for at in range(0, max(len(pending), 1), STEP_ENTRIES):
-                    if at:
+                for start in range(0, max(len(pending), 1), STEP_ENTRIES):
+                    if start:
                         yield None
                     if not dry_run:
                         node.create(name, Map.data_type)
-                    model = _known_map(node, name)
-                    step = pending[at : at + STEP_ENTRIES]
-                    done = write_changes(model, step, mode, now.wall_ms, dry_run=dry_run)
-                    counts[name].update(done)
+                    model = _existing_map(node, name)
+                    batch = pending[start : start + STEP_ENTRIES]
+                    batch_counts = write_changes(model, batch, mode, now.wall_ms, dry_run=dry_run)
+                    counts[name].update(batch_counts)
                     if model is not None and not dry_run:
                         node.accepted(model)
-            for operation, arguments in () if dry_run else self._others:
+            for operation, arguments in () if dry_run else self._other_requests:
                 yield None
                 with node.capacity.granted():
                     operation.carry_out(context, **arguments)
+
+        # All models are saved in one transaction, so it is enough to wait for one of them.
         ends = [(model, model.log.end) for name, model in node.models.items() if name in names]
         until = next((end for end in ends if not is_saved(end)), None)
         return Answer({"models": {name: dict(count) for name, count in counts.items()}}, until)
 
-    def _bytes_saved(self, node: Node, mode: str) -> Generator[None, None, int]:
-        """Return the part of the size of all loads that needs no new memory, because it takes the
-        place of values that are there, or is not written. Deletions are soon forgotten."""
-        saved = 0
+    def _reused_bytes(self, node: Node, mode: str) -> Generator[None, None, int]:
+        """Return how many bytes of the loads need no new memory.
+
+        These are changes that replace a value or are skipped, and deletions, which are soon
+        forgotten.
+        """
+        reused = 0
         for name, changes in self._loads.items():
-            model = _known_map(node, name)
+            model = _existing_map(node, name)
             for number, (slot, change) in enumerate(changes.items()):
                 if number % STEP_ENTRIES == 0:
                     yield
-                held = model.change(slot) if model is not None else None
-                is_left = (
-                    mode == "missing" and held is not None and DELETED not in (held[0], change[0])
+                current = model.change(slot) if model is not None else None
+                is_skipped = (
+                    mode == "missing"
+                    and current is not None
+                    and DELETED not in (current[0], change[0])
                 )
-                if is_left or change[0] == DELETED:
-                    saved += _size([change])
-                if held is not None and not is_left:
-                    saved += _size([held])
-        return saved
+                if is_skipped or change[0] == DELETED:
+                    reused += _memory_bytes([change])
+                if current is not None and not is_skipped:
+                    reused += _memory_bytes([current])
+        return reused
 
-    def _try_others(self, node: Node, now: Instant) -> Generator[None, None, int]:
+    def _rehearse_others(self, node: Node, now: Instant) -> Generator[None, None, int]:
         """Return the memory in bytes that requests other than `load` add.
 
-        Calls are tried on temporary models, since a value that a type rejects must be found before
+        Calls are tried on scratch models, since a value that a type rejects must be found before
         anything is written.
         """
         growth = 0
-        tried: dict[str, Scuttlebutt] = {}
-        for operation, arguments in self._others:
+        scratch: dict[str, Scuttlebutt] = {}
+        for operation, arguments in self._other_requests:
             name = arguments["model"]
-            known = node.models.get(name)
+            existing = node.models.get(name)
             if operation.name == "model_create":
-                if known is not None:
+                if existing is not None:
                     node.create(name, arguments["type"])  # raises Refused if it has another type
                 author = Author(node.author.node_id, now_ms=lambda: now.wall_ms)
-                tried[name] = make_model(name, arguments["type"], author)
+                scratch[name] = make_model(name, arguments["type"], author)
             elif operation.name == "call":
-                if name not in tried:
+                if name not in scratch:
                     raise UsageError("call with more needs a model_create with more before it")
-                type_operations.call(tried[name], arguments["operation"], arguments["args"])
-            elif known is not None:
-                growth -= known.memory_bytes
+                type_operations.call(scratch[name], arguments["operation"], arguments["args"])
+            elif existing is not None:
+                growth -= existing.memory_bytes
             yield
-        return growth + sum(model.memory_bytes for model in tried.values())
+        return growth + sum(model.memory_bytes for model in scratch.values())
 
 
-def _known_map(node: Node, name: str) -> Map | None:
+def _existing_map(node: Node, name: str) -> Map | None:
     """Return the map of that name, or None if the model does not exist. Raises Refused if it is
     another type or a system model."""
-    known = node.models.get(name)
-    if name.startswith("_") or not isinstance(known, Map | None):
-        node.model_to_write(name, Map.data_type)
-    assert isinstance(known, Map | None)
-    return known
+    model = node.models.get(name)
+    if name.startswith("_") or not isinstance(model, Map | None):
+        node.model_to_write(name, Map.data_type)  # raises the error
+    assert isinstance(model, Map | None)
+    return model

@@ -22,7 +22,6 @@ from scuttled.control.operation import (
     control_operation,
 )
 from scuttled.errors import Refused, TimedOut, UsageError, not_installed
-from scuttled.membership.membership import Member
 from scuttled.membership.queries import Inquiry
 from scuttled.models.map import key_slot
 from scuttled.node.consistency import Repair
@@ -31,63 +30,62 @@ from scuttled.replica.signatures import id_of_key
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import NodeId
 from scuttled.trust.invitations import FOR_MS_MAX, USES_MAX
-from scuttled.trust.trust import Trust
 from scuttled.units import format_names
 
-# --- a node, named by its name, its id, or the beginning of that ---
+# --- finding a node by its name, or by a prefix of its id ---
 
-ID_CHARS_MIN = 4  # minimum length of the start of an id that names a node
+ID_CHARS_MIN = 4  # shorter prefixes of an id match no node
 
 T = TypeVar("T")
 
 
 def find_named(
-    asked: str,
-    among: Iterable[T],
+    query: str,
+    candidates: Iterable[T],
     names: Callable[[T], Iterable[str | None]],
     ids: Callable[[T], Iterable[str]],
 ) -> list[T]:
-    """Return the items of `among` that have the name `asked`, or else those with an id that starts
-    with it.
+    """Return the candidates that are named `query`, or else those whose id starts with it.
 
     Names are compared in Unicode NFC, since some systems write é as two characters (macOS) and
     others as one.
     """
-    known = list(among)
-    wanted = normalize("NFC", asked)
-    found = [each for each in known if wanted in [normalize("NFC", n) for n in names(each) if n]]
-    if not found and len(asked) >= ID_CHARS_MIN:
-        found = [each for each in known if any(text.startswith(asked) for text in ids(each))]
-    return found
+    items = list(candidates)
+    name = normalize("NFC", query)
+    matches = [item for item in items if name in [normalize("NFC", n) for n in names(item) if n]]
+    if not matches and len(query) >= ID_CHARS_MIN:
+        matches = [item for item in items if any(text.startswith(query) for text in ids(item))]
+    return matches
 
 
-def the_only(asked: str, what: str, found: dict[str, T]) -> T:
-    """Return the one item that was found by the name `asked`. Raises Refused.
+def require_one(query: str, noun: str, matches: dict[str, T]) -> T:
+    """Return the only item of `matches`, which are keyed by id. Raises Refused.
 
-    `found` has the items by id: if there are several, the message lists these, so that the user can
-    choose.
+    If there are several, the message lists their ids, so that the user can choose.
     """
-    if not found:
-        raise Refused(f"no {what} '{asked:.80}'", hint=f"scuttled {what}s")
-    if len(found) > 1:
-        raise Refused(f"'{asked:.80}' matches more than one {what}: {', '.join(found)}")
-    return next(iter(found.values()))
+    if not matches:
+        raise Refused(f"no {noun} '{query:.80}'", hint=f"scuttled {noun}s")
+    if len(matches) > 1:
+        raise Refused(f"'{query:.80}' matches more than one {noun}: {', '.join(matches)}")
+    return next(iter(matches.values()))
 
 
 # --- members ---
 
-ANSWERS_S = 1.0  # time for members that are not linked to report how far they are
-GONE_S = 2.5  # time without an answer after which a member may be forgotten
-INVITED_MS = 3_600_000  # default lifetime of an invitation
+SURVEY_TIMEOUT_S = 1.0  # time for members that are not linked to report how far they are
+FORGET_TIMEOUT_S = 2.5  # time without an answer after which a member may be forgotten
+INVITATION_MS = 3_600_000  # default lifetime of an invitation
 
 
 @control_operation(writes=NOTHING)
 def members(context: Context) -> Work:
-    """Return all members. Those that are not linked have ANSWERS_S to report which updates they
-    have."""
+    """Return all members.
+
+    Those that are not linked get SURVEY_TIMEOUT_S to report which updates they have.
+    """
     node, _, now = context
     survey = Survey(node)
-    deadline_s = now.mono_s + ANSWERS_S
+    deadline_s = now.mono_s + SURVEY_TIMEOUT_S
     while survey.missing(now) and now.mono_s < deadline_s:
         now = yield deadline_s
     return Answer({"members": member_rows(node, survey, now.wall_ms)})
@@ -95,40 +93,38 @@ def members(context: Context) -> Work:
 
 @control_operation(writes=UNPACED)
 def forget(context: Context, *, node: str) -> Work:
-    """Remove a member that is gone for good. One that is not known to be down is queried first; if
-    it answers, the request fails."""
-    here, _, now = context
-    here.durability.check_writable()
-    member = _member(here, node)
+    """Remove a member that is gone for good.
+
+    A member that is not known to be down is queried first. If it answers, the request fails.
+    """
+    this_node, _, now = context
+    this_node.durability.check_writable()
+    matches = find_named(
+        node,
+        this_node.members.known.values(),
+        names=lambda member: [member.name],
+        ids=lambda member: [member.node_id.hex()],
+    )
+    member = require_one(node, "member", {member.node_id.hex(): member for member in matches})
     name = member.name or member.node_id.hex()
-    if member.node_id == here.author.node_id:
+    if member.node_id == this_node.author.node_id:
         raise Refused("this node can't forget itself: scuttled leave stops it")
-    if member.node_id in here.links:
+    if member.node_id in this_node.links:
         raise Refused(f"{name} is not gone: it is linked with this node")
-    call = Inquiry(here.queries)
-    deadline_s = now.mono_s + GONE_S
-    while not here.members.is_down(member.node_id):
-        if not call.advance(now, [member.node_id]):
+
+    inquiry = Inquiry(this_node.queries)
+    deadline_s = now.mono_s + FORGET_TIMEOUT_S
+    while not this_node.members.is_down(member.node_id):
+        if not inquiry.advance(now, [member.node_id]):
             raise Refused(
                 f"{name} is not gone: it answers, although it is not linked with this node"
             )
         if now.mono_s >= deadline_s:
             break
         now = yield deadline_s
-    here.members.forget(member.node_id, now.wall_ms)
-    rows = here.members.model
-    return Answer({"node": member.node_id.hex(), "name": name}, (rows, rows.log.end))
-
-
-def _member(node: Node, asked: str) -> Member:
-    """Return the member with that name or id. Raises Refused."""
-    found = find_named(
-        asked,
-        node.members.known.values(),
-        names=lambda member: [member.name],
-        ids=lambda member: [member.node_id.hex()],
-    )
-    return the_only(asked, "member", {member.node_id.hex(): member for member in found})
+    this_node.members.forget(member.node_id, now.wall_ms)
+    model = this_node.members.model
+    return Answer({"node": member.node_id.hex(), "name": name}, (model, model.log.end))
 
 
 # --- access to the cluster ----------------------------------------------------------------------
@@ -139,7 +135,7 @@ def invite(
     context: Context,
     *,
     uses: Annotated[int, between(1, USES_MAX)] = 1,
-    for_ms: Annotated[int, between(1, FOR_MS_MAX)] = INVITED_MS,
+    for_ms: Annotated[int, between(1, FOR_MS_MAX)] = INVITATION_MS,
 ) -> Work:
     """Issue an invitation."""
     return Answer((yield from context.daemon.invite(uses, for_ms, context.now)))
@@ -147,40 +143,34 @@ def invite(
 
 @control_operation(writes=UNPACED)
 def expel(context: Context, *, node: str) -> Work:
-    """Remove a node's key from the cluster. The answer lists the nodes that it had invited; they
-    keep their access."""
-    here = context.node
-    trust = here.trust
+    """Remove a node's key from the cluster. `node` is its name, or a prefix of its id or key.
+
+    The answer lists the nodes that it had invited. They keep their access.
+    """
+    this_node = context.node
+    trust = this_node.trust
     if trust is None:
         raise not_installed("expelling a node", "secure")
-    here.durability.check_writable()
-    key = _known_key(trust, here, node)
+    this_node.durability.check_writable()
+    matches = find_named(
+        node,
+        trust.known,
+        names=lambda key: [trust.name_of(key), this_node.members.names.get(id_of_key(key))],
+        ids=lambda key: [key.hex(), id_of_key(key).hex()],
+    )
+    key = require_one(node, "member", {id_of_key(key).hex(): key for key in matches})
     name = trust.name_of(key)
     if key == trust.key:
         raise Refused("this node can't expel itself: scuttled leave stops it")
-    let_in = [
-        trust.name_of(said.key)
-        for said in trust.valid
-        if said.kind == "admit" and said.signer == key and said.key in trust.members
+    invited = [
+        trust.name_of(statement.key)
+        for statement in trust.valid
+        if statement.kind == "admit" and statement.signer == key and statement.key in trust.members
     ]
     if not (yield from trust.expel(key, name, context.now.wall_ms)):
         raise Refused(f"{name} was already expelled")
-    rows = trust.model
-    facts = {"node": id_of_key(key).hex(), "name": name, "key": key.hex(), "let_in": let_in}
-    return Answer(facts, (rows, rows.log.end))
-
-
-def _known_key(trust: Trust, node: Node, asked: str) -> bytes:
-    """Return the key of the node that `asked` names: by its name, or the start of its id or key.
-    Raises Refused."""
-    names = node.members.names
-    found = find_named(
-        asked,
-        trust.known,
-        names=lambda key: [trust.name_of(key), names.get(id_of_key(key))],
-        ids=lambda key: [key.hex(), id_of_key(key).hex()],
-    )
-    return the_only(asked, "member", {id_of_key(key).hex(): key for key in found})
+    fields = {"node": id_of_key(key).hex(), "name": name, "key": key.hex(), "let_in": invited}
+    return Answer(fields, (trust.model, trust.model.log.end))
 
 
 # --- peers: nodes that this one is linked with, or dials ---
@@ -203,36 +193,36 @@ def ping(context: Context, *, peer: str, wait_ms: WaitMs = PING_MS) -> Work:
     node_id = NodeId(bytes.fromhex(row["node"]))
     link = node.links[node_id]
     link.ask_time(now)
-    asked_s = now.mono_s
+    sent_s = now.mono_s
     deadline_s = now.mono_s + wait_ms / 1000
-    while link.ended is None and (link.heartbeat.measured_s or 0.0) <= asked_s:
+    while link.ended is None and (link.heartbeat.measured_s or 0.0) <= sent_s:
         if now.mono_s >= deadline_s:
             raise TimedOut(f"{row['name']} did not answer within {wait_ms / 1000:g} s")
         now = yield deadline_s
-        latest = node.links.get(node_id, link)
-        if latest is not link:  # two links crossed, and the other one was kept
-            link = latest
+        current = node.links.get(node_id, link)
+        if current is not link:  # two links crossed, and the other one was kept
+            link = current
             link.ask_time(now)
-            asked_s = now.mono_s
+            sent_s = now.mono_s
     if link.ended is not None:
         raise Refused(f"the link to {row['name']} ended: {link.ended.text}")
-    about = {field: row[field] for field in ("node", "name", "address")}
-    return Answer({**about, "rtt_ms": round((link.heartbeat.rtt_s or 0.0) * 1000, 3)})
+    fields = {field: row[field] for field in ("node", "name", "address")}
+    return Answer({**fields, "rtt_ms": round((link.heartbeat.rtt_s or 0.0) * 1000, 3)})
 
 
-def _linked_peer(rows: list[dict[str, Any]], asked: str) -> dict[str, Any]:
+def _linked_peer(rows: list[dict[str, Any]], query: str) -> dict[str, Any]:
     """Return the row of a linked peer. Raises Refused with the reason if it is not linked."""
-    found = find_named(
-        asked,
+    matches = find_named(
+        query,
         [row for row in rows if row["state"] != "self"],
         names=lambda row: [row["name"], row["address"], row["configured"]],
         ids=lambda row: [row["node"]],
     )
-    up = {row["node"]: row for row in found if row["state"] == "up"}
-    if found and not up:
-        why = found[0]["reason"] or "no answer yet"
-        raise Refused(f"{asked:.80} is {found[0]['state']}: {why}", hint=found[0]["hint"])
-    return the_only(asked, "peer", up)
+    up = {row["node"]: row for row in matches if row["state"] == "up"}
+    if matches and not up:
+        reason = matches[0]["reason"] or "no answer yet"
+        raise Refused(f"{query:.80} is {matches[0]['state']}: {reason}", hint=matches[0]["hint"])
+    return require_one(query, "peer", up)
 
 
 @control_operation(writes=DAEMON)
@@ -251,14 +241,14 @@ def join(
         raise UsageError("join needs addresses: [text, ...]")
     # An invitation has its own addresses.
     dialled = [] if invitation else list(dict.fromkeys(addresses or ()))
-    done = yield from daemon.join(dialled, save, invitation, merge)
+    result = yield from daemon.join(dialled, save, invitation, merge)
     if not wait_ms:
-        return Answer(done)
-    expected = dialled or [*done["added"], *done["known"]]
+        return Answer(result)
+    expected = dialled or [*result["added"], *result["known"]]
     deadline_s = now.mono_s + wait_ms / 1000
     while not daemon.decided(expected) and now.mono_s < deadline_s:
         now = yield deadline_s
-    return Answer({**done, "peers": daemon.verdicts(expected)})
+    return Answer({**result, "peers": daemon.verdicts(expected)})
 
 
 @control_operation(writes=DAEMON)
@@ -315,13 +305,12 @@ def wait(
 # --- verify --------------------------------------------------------------------------------------
 
 
-def _if_repaired(node: Node, fields: Fields) -> str:
-    """Classify `verify` with `repair` as a change of the daemon, since both sides send everything
-    again."""
+def _verify_writes(node: Node, fields: Fields) -> str:
+    """With `repair`, `verify` changes the daemon, since both sides send everything again."""
     return DAEMON if fields.get("repair") else NOTHING
 
 
-@control_operation(writes=_if_repaired)
+@control_operation(writes=_verify_writes)
 def verify(
     context: Context, *, model: str = "", wait_ms: WaitMs = VERIFY_MS, repair: bool = False
 ) -> Work:
@@ -329,12 +318,11 @@ def verify(
     exchange all updates again, both ways."""
     node, _, now = context
     if model:
-        node.model(model)
-    chosen = [each for each in node.user_models() if each.name == model or not model]
-    models = [each for each in chosen if isinstance(each, Slots)]
+        node.model(model)  # raises if there is no such model
+    models = [m for m in node.user_models() if isinstance(m, Slots) and model in ("", m.name)]
     deadline_s = now.mono_s + wait_ms / 1000
     if repair:
-        exchange = Repair(node.links, [each.name for each in models])
+        exchange = Repair(node.links, [m.name for m in models])
         while not exchange.advance():
             if now.mono_s >= deadline_s:
                 raise TimedOut(
@@ -348,16 +336,18 @@ def verify(
             now = yield deadline_s
     finally:  # also if the request is cancelled
         node.verifier.end(check)
-    # A program that is linked is no member, and shares only the models that it wants.
-    return Answer(
+    # A linked program is not a member, and shares only the models that it wants.
+    findings = [
         {
-            "findings": [
-                {
-                    "model": found.model, "node": found.node_id.hex(), "name": found.peer,
-                    "state": found.state, "keys": found.keys, "more": found.more, "why": found.why,
-                }
-                for found in check.findings
-                if found.state != "stopped" or found.node_id in node.members.known
-            ]
+            "model": finding.model,
+            "node": finding.node_id.hex(),
+            "name": finding.peer,
+            "state": finding.state,
+            "keys": finding.keys,
+            "more": finding.more,
+            "why": finding.why,
         }
-    )  # fmt: skip
+        for finding in check.findings
+        if finding.state != "stopped" or finding.node_id in node.members.known
+    ]
+    return Answer({"findings": findings})

@@ -33,13 +33,13 @@ from scuttled.version import __version__
 
 def model_row(model: Scuttlebutt) -> dict[str, Any]:
     """Return the row of a model: name, type, and how much it holds."""
-    held = model if isinstance(model, Slots) else None
+    slots = model if isinstance(model, Slots) else None
     return {
         "name": model.name,
         "type": model.data_type,
-        "keys": held.count if held is not None else model.log.live,
-        "tombstones": held.tombstones if held is not None else 0,
-        "bytes": held.bytes if held is not None else 0,
+        "keys": slots.count if slots is not None else model.log.live,
+        "tombstones": slots.tombstones if slots is not None else 0,
+        "bytes": slots.bytes if slots is not None else 0,
     }
 
 
@@ -85,9 +85,9 @@ def hello(context: Context, *, protocol: Any, client: str = "") -> Answer:
 def status(context: Context) -> Answer:
     """Return the state of the daemon."""
     models = model_rows(context.node)
-    sums = {what: sum(m[what] for m in models) for what in ("keys", "tombstones", "bytes")}
+    totals = {field: sum(m[field] for m in models) for field in ("keys", "tombstones", "bytes")}
     return Answer(
-        {**context.daemon.facts(context.now), "models": models, **sums, "pid": os.getpid()}
+        {**context.daemon.facts(context.now), "models": models, **totals, "pid": os.getpid()}
     )
 
 
@@ -141,14 +141,14 @@ class LogStream(Stream):
     is_finished_at_stop = True  # the last lines say why the daemon stops
 
     def __init__(self, ring: LogRing, run: str, level: str, after: str) -> None:
-        """Start after `after`. Raises UsageError if it is no cursor."""
-        its_run, _, digits = (after or f"{run}.{ring.end}").partition(".")
+        """Start after `after`. Raises UsageError if it is not a valid cursor."""
+        cursor_run, _, digits = (after or f"{run}.{ring.end}").partition(".")
         if not (digits.isascii() and digits.isdecimal() and len(digits) < 20):
             raise UsageError(f"invalid log cursor {after!r:.60}", hint="scuttled logs --follow")
         self.ring = ring
         self._run = run
-        self._levels = levels_from(level)
-        self._next = int(digits) if its_run == run else 0
+        self._levels = _levels_from(level)
+        self._next = int(digits) if cursor_run == run else 0
         # Lines that were dropped from the log before this stream read them. The next row reports
         # their number.
         self._missed = 0
@@ -157,7 +157,7 @@ class LogStream(Stream):
         return self.ring.end > self._next
 
     def part(self, now: Instant) -> Part:
-        """Return the next lines. There may be none of these levels."""
+        """Return the next lines. The part is empty if all new lines are below the level."""
         rows: list[LogRow] = []
         chars = 0
         for line in self.ring.since(self._next):
@@ -166,27 +166,27 @@ class LogStream(Stream):
             self._missed += line.number - self._next
             self._next = line.number + 1
             if line.level in self._levels:
-                rows.append(row_of(line, self._run, self._missed))
+                rows.append(_log_row(line, self._run, self._missed))
                 self._missed = 0
                 chars += len(line.message)
         return Part(rows)
 
 
-def last_rows(ring: LogRing, run: str, level: str, most: int) -> tuple[list[LogRow], str]:
-    """Return the last `most` lines of `level` or above, and a cursor after the whole log."""
+def last_rows(ring: LogRing, run: str, level: str, limit: int) -> tuple[list[LogRow], str]:
+    """Return the last `limit` lines of `level` or above, and a cursor after the whole log."""
     lines = ring.since(0)
-    levels = levels_from(level)
-    found = [row_of(line, run, 0) for line in lines if line.level in levels]
+    levels = _levels_from(level)
+    rows = [_log_row(line, run, 0) for line in lines if line.level in levels]
     end = lines[-1].number + 1 if lines else 0
-    return found[max(0, len(found) - most) :], f"{run}.{end}"
+    return rows[max(0, len(rows) - limit) :], f"{run}.{end}"
 
 
-def levels_from(level: str) -> Iterable[str]:
+def _levels_from(level: str) -> Iterable[str]:
     """Return `level` and all levels above it."""
     return LOG_LEVELS[LOG_LEVELS.index(level) :]
 
 
-def row_of(line: KeptLine, run: str, missed: int) -> LogRow:
+def _log_row(line: KeptLine, run: str, missed: int) -> LogRow:
     """Return the row of a line. `missed` is the number of dropped lines before it."""
     return LogRow(
         cursor=f"{run}.{line.number + 1}",
@@ -198,13 +198,13 @@ def row_of(line: KeptLine, run: str, missed: int) -> LogRow:
     )
 
 
-LAST = 100  # default number of lines
+DEFAULT_LINES = 100  # of `log_lines`
 
 LogLevel = Annotated[str, one_of(LOG_LEVELS)]  # this level and above
 
 
 @control_operation(writes=NOTHING)
-def log_lines(context: Context, *, level: LogLevel = "debug", last: int = LAST) -> Answer:
+def log_lines(context: Context, *, level: LogLevel = "debug", last: int = DEFAULT_LINES) -> Answer:
     """Return the last lines of the daemon's log."""
     daemon = context.daemon
     run = context.node.settings.incarnation.hex()

@@ -49,14 +49,14 @@ from scuttled.replica.change import CLEAR, OWN, SLOT_BYTES_MAX, Slot, make_chang
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import TICKS_PER_MS, Instant, source_text, timestamp_of
 
-WHOLE_BYTES_MAX = 768 << 10  # of a model that is read as one value
-KEY_JSON_BYTES = 8  # there, each key and event takes at least this
+MODEL_BYTES_MAX = 768 << 10  # of a model that is read as one value
+KEY_JSON_BYTES = 8  # the minimum size of a key or an event in that value
 DEPTH_MAX = SLOT_BYTES_MAX  # maximum number of slashes in a key
 EVENTS_MODEL = "events"  # the default model of events
 # How long a resumed watch waits for updates that its cursor covers and this node lacks. Dialling a
 # peer again can take 30 s.
-PATIENCE_S = 35.0
-ALONE_PATIENCE_S = 3.0  # the same, if this node knows no peer that could have them
+RESUME_WAIT_S = 35.0
+RESUME_WAIT_ALONE_S = 3.0  # the same, if this node knows no peer that could have them
 
 # --- one key -------------------------------------------------------------------------------------
 
@@ -69,32 +69,32 @@ def get(
     exports."""
     node = context.node
     if key is None:
-        held = node.model(model)
-        # The text of a million keys takes ten seconds, in which the daemon does nothing else.
-        count = held.count if isinstance(held, Map | Events) else 0
-        is_large = count * KEY_JSON_BYTES > WHOLE_BYTES_MAX
-        kind, value = ("", b"") if is_large else whole(held, kinds=exact)
-        if is_large or len(value) > WHOLE_BYTES_MAX:
+        target = node.model(model)
+        # Check the count first: encoding a million keys would block the daemon for ten seconds.
+        count = target.count if isinstance(target, Map | Events) else 0
+        is_large = count * KEY_JSON_BYTES > MODEL_BYTES_MAX
+        kind, value = ("", b"") if is_large else whole(target, kinds=exact)
+        if is_large or len(value) > MODEL_BYTES_MAX:
             raise DataError(
-                f"model {model} is too large to get at once (at most {WHOLE_BYTES_MAX:,} bytes)",
+                f"model {model} is too large to get at once (at most {MODEL_BYTES_MAX:,} bytes)",
                 hint=f"scuttled -m {model} ls -l",
             )
         return Answer({"kind": kind, "value": value})
-    slots = _slots(node, model)
+    slots = _keyed_model(node, model)
     if isinstance(slots, Map):
-        found = slots.find(key, context.now.wall_ms)
+        slot = slots.find(key, context.now.wall_ms)
     else:
-        found = slots.find_label(key.encode("utf-8", "surrogateescape"))
-    if found is None:
+        slot = slots.find_label(key.encode("utf-8", "surrogateescape"))
+    if slot is None:
         raise Refused(f"no key '{key:.200}' in model {model}")
-    kind, value = slots.value(found)
+    kind, value = slots.value(slot)
     return Answer(
         {
             "kind": kind,
             "value": value,
-            "rev": found.rev,
-            "name": node.members.name_of(found.source),
-            "expires_ms": found.expires_ms,
+            "rev": slot.rev,
+            "name": node.members.name_of(slot.source),
+            "expires_ms": slot.expires_ms,
         }
     )
 
@@ -114,59 +114,58 @@ def set_(
 ) -> Answer:
     """Set a key. Return its new revision.
 
-    `others` are keys and values of further requests, which differ in nothing else. If one is not
-    valid, none is written.
+    `others` are the keys and values of more `set` requests, whose other fields are the same. If one
+    is not valid, none is written.
     """
     node = context.node
     wall_ms = context.now.wall_ms
-    held = node.models.get(model)
+    existing = node.models.get(model)
     if if_absent or if_rev:
-        found = held.find(key, wall_ms) if isinstance(held, Map) else None
-        if if_absent and found is not None:
-            raise Refused(f"{key:.200} not written: it exists, at rev {found.rev}")
+        slot = existing.find(key, wall_ms) if isinstance(existing, Map) else None
+        if if_absent and slot is not None:
+            raise Refused(f"{key:.200} not written: it exists, at rev {slot.rev}")
         if if_rev:
-            _check_rev("written", key, if_rev, found)
-    ttl_ms = ttl_ms or (held.ttl_ms if isinstance(held, Map) else 0)
+            _check_rev("written", key, if_rev, slot)
+    ttl_ms = ttl_ms or (existing.ttl_ms if isinstance(existing, Map) else 0)
     expires_ms = wall_ms + ttl_ms if ttl_ms else 0
     changes = [
-        make_change(key_slot(name), *check_value(kind, each), expires_ms)
-        for name, each in ((key, value), *others)
+        make_change(key_slot(name), *check_value(kind, data), expires_ms)
+        for name, data in ((key, value), *others)
     ]
-    written = node.model_to_write(model, Map.data_type, size=sum(map(len, changes)))
-    records = written.write_all(changes, wall_ms)
-    node.accepted(written)
+    target = node.model_to_write(model, Map.data_type, size=sum(map(len, changes)))
+    records = target.write_all(changes, wall_ms)
+    node.accepted(target)
     # Peers whose clocks are further ahead than the TTL will never show the key.
     unseen = node.time.unseen(ttl_ms) if ttl_ms else ""
     warning = {"warning": unseen} if unseen else {}
     author = source_text(node.author.source)
-    ok, *more = [{"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records]
-    return Answer(ok, (written, written.log.end), more)
+    first, *rest = [{"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records]
+    return Answer(first, (target, target.log.end), rest)
 
 
-def _check_rev(done: str, key: str, rev: str, found: Slot | None) -> None:
-    """Raise Refused unless the key is at revision `rev`. `done` is the operation for the
-    message."""
-    if found is None or found.rev != rev:
-        seen = "it does not exist" if found is None else f"it is at rev {found.rev}"
-        raise Refused(f"{key:.200} not {done}: expected rev {rev}, but {seen}")
+def _check_rev(verb: str, key: str, rev: str, slot: Slot | None) -> None:
+    """Raise Refused unless the key is at revision `rev`. `verb` is for the message."""
+    if slot is None or slot.rev != rev:
+        actual = "it does not exist" if slot is None else f"it is at rev {slot.rev}"
+        raise Refused(f"{key:.200} not {verb}: expected rev {rev}, but {actual}")
 
 
 # --- many keys -----------------------------------------------------------------------------------
 
 
-def _unless_tried(node: Node, fields: Fields) -> str:
+def _load_writes(node: Node, fields: Fields) -> str:
     """Classify `load` as a read if it is a dry run."""
     return NOTHING if fields.get("dry_run") else Map.data_type
 
 
-def _loaded(fields: Fields) -> int:
+def _load_cost(fields: Fields) -> int:
     """Return the number of keys that a `load` may write or delete."""
     pairs, deleted = fields.get("pairs"), fields.get("delete")
     count = len(pairs) // 2 if isinstance(pairs, list) else 0
     return max(count + (len(deleted) if isinstance(deleted, list) else 0), 1)
 
 
-@control_operation(writes=_unless_tried, cost=_loaded)
+@control_operation(writes=_load_writes, cost=_load_cost)
 def load(
     context: Context,
     *,
@@ -193,32 +192,32 @@ def load(
     return answer._replace(ok=answer.ok["models"][model])
 
 
-def _a_key(fields: Fields) -> int:
+def _del_cost(fields: Fields) -> int:
     """Return the number of keys that a `del` may delete."""
     keys = fields.get("keys")
     return max(len(keys), 1) if isinstance(keys, list) else 1
 
 
-@control_operation(writes=Map.data_type, cost=_a_key, may_wait=True)
+@control_operation(writes=Map.data_type, cost=_del_cost, may_wait=True)
 def del_(
     context: Context, *, keys: Sequence[Any], model: str = DEFAULT_MODEL, if_rev: str = ""
 ) -> Answer | Work:
     """Delete keys. Return how many there were."""
     node = context.node
     for key in keys:
-        key_slot(key)
+        key_slot(key)  # raises if the key is not valid
     if if_rev and len(keys) != 1:
         raise UsageError("if_rev needs exactly one key")
     node.model(model)  # raises if there is no such model, which would be created below
-    written = node.model_to_write(model, Map.data_type, frees=True)
-    assert isinstance(written, Map)
+    target = node.model_to_write(model, Map.data_type, frees=True)
+    assert isinstance(target, Map)
     if if_rev:
-        _check_rev("deleted", keys[0], if_rev, written.find(keys[0], context.now.wall_ms))
+        _check_rev("deleted", keys[0], if_rev, target.find(keys[0], context.now.wall_ms))
     if len(keys) > STEP_ENTRIES:
-        return _delete_many(context, written, keys)
-    count = written.discard_all(keys, context.now.wall_ms)
-    node.accepted(written)
-    return Answer({"count": count}, (written, written.log.end))
+        return _delete_many(context, target, keys)
+    count = target.discard_all(keys, context.now.wall_ms)
+    node.accepted(target)
+    return Answer({"count": count}, (target, target.log.end))
 
 
 def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:
@@ -226,10 +225,10 @@ def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:
     together."""
     count = 0
     with context.node.durability.as_one([model.name]):
-        for at in range(0, len(keys), STEP_ENTRIES):
-            if at:
+        for start in range(0, len(keys), STEP_ENTRIES):
+            if start:
                 yield None
-            count += model.discard_all(keys[at : at + STEP_ENTRIES], context.now.wall_ms)
+            count += model.discard_all(keys[start : start + STEP_ENTRIES], context.now.wall_ms)
             context.node.accepted(model)
     return Answer({"count": count}, (model, model.log.end))
 
@@ -237,9 +236,12 @@ def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:
 # --- all keys ---
 
 
-def _name_match(slots: Slots, match: Match) -> Match:
-    """Return a function that is false for names of slots that a search need not decode, which takes
-    most of its time. Most data types show a slot under its name, so `match` can decide."""
+def _prefilter(slots: Slots, match: Match) -> Match:
+    """Return a test that rules out slots by their name, before they are decoded.
+
+    Decoding takes most of the time of a search. Most data types show a slot under its name, so
+    `match` can decide. For the others, every slot passes.
+    """
     return match if type(slots).label is Slots.label else lambda name: True
 
 
@@ -257,16 +259,16 @@ def list_(
 
     A key that is written meanwhile may come twice. One that is deleted meanwhile comes again, as
     deleted. The later row counts. This reads the arrival log, as a watch does, and ends with a
-    cursor from which a watch can go on.
+    cursor from which a watch can continue.
     """
     node = context.node
-    slots = _slots(node, model)
+    slots = _keyed_model(node, model)
     match = matcher(pattern)
-    may_match = _name_match(slots, match)
-    began = slots.log.end
-    at = count = 0
-    # Where a watch goes on, if that is not the end: the position at which the model was dropped or
-    # lost deletions, so that the watch starts over.
+    may_match = _prefilter(slots, match)
+    initial_end = slots.log.end
+    next_position = count = 0
+    # The position at which the model was dropped or forgot deletions during the listing. The cursor
+    # then points here instead of at the end, so that a watch starts over.
     gap_at: int | None = None
     now = yield Part([])
     while True:
@@ -274,39 +276,39 @@ def list_(
         size = 0
         # A forgotten deletion may concern a row that was already sent, and no later row would say
         # so.
-        if gap_at is None and slots.log.forgotten >= max(at, began):
-            gap_at = at
-        for looked, (position, record, source) in enumerate(slots.log.entries(at)):
-            if len(rows) >= ROWS_MAX or size >= ROWS_BYTES or looked >= SCAN_ENTRIES_MAX:
-                at = position
+        if gap_at is None and slots.log.forgotten >= max(next_position, initial_end):
+            gap_at = next_position
+        for scanned, (position, record, source) in enumerate(slots.log.entries(next_position)):
+            if len(rows) >= ROWS_MAX or size >= ROWS_BYTES or scanned >= SCAN_ENTRIES_MAX:
+                next_position = position
                 break
-            is_late = position >= began
+            is_new = position >= initial_end
             name = slot_of(record)
-            if is_late and name == CLEAR:
+            if is_new and name == CLEAR:
                 gap_at = position
             if not may_match(name):
                 continue
             slot = parse(record, source)
             is_shown = slots.is_shown(slot, now.wall_ms)
             # An earlier row may have listed a key that was deleted since then.
-            if slot.kind == OWN or not (is_shown or deleted or is_late):
+            if slot.kind == OWN or not (is_shown or deleted or is_new):
                 continue
             if match(label := slots.label(slot)):
                 kind, value = slots.value(slot) if is_shown else ("deleted", None)
                 author = node.members.name_of(source)
-                shown = value if values else None
-                row = KeyRow(text_of(label), kind, shown, slot.rev, author, slot.expires_ms)
+                row_value = value if values else None
+                row = KeyRow(text_of(label), kind, row_value, slot.rev, author, slot.expires_ms)
                 rows.append(row)
                 size += len(record)
         else:
-            break
+            break  # the end of the log
         count += len(rows)
         now = yield Part(rows)
     cursor = f"{log_of(node)}:{model}={slots.log.end if gap_at is None else gap_at}"
     yield Part(rows, end={"count": count + len(rows), "cursor": cursor})
 
 
-SLICE = 2_000  # keys that `tally` counts without a pause: about 5 ms
+TALLY_STEP_KEYS = 2_000  # keys that `tally` counts without a pause: about 5 ms
 
 
 @control_operation(writes=NOTHING)
@@ -328,10 +330,10 @@ def tally(
 
     What is written meanwhile is not counted.
     """
-    slots = _slots(context.node, model)
+    slots = _keyed_model(context.node, model)
     match = matcher(pattern)
-    may_match = _name_match(slots, match)
-    below = prefix_of(pattern).encode("utf-8", "surrogateescape")
+    may_match = _prefilter(slots, match)
+    base = prefix_of(pattern).encode("utf-8", "surrogateescape")
     entries = chain.from_iterable(
         zip(piece.records, piece.sources, strict=True) for piece in slots.log.snapshot()
     )
@@ -339,8 +341,8 @@ def tally(
     now = yield Part([])
     is_done = False
     while not is_done:
-        folds = Counter[bytes]()
-        batch = list(islice(entries, SLICE))
+        counts = Counter[bytes]()
+        batch = list(islice(entries, TALLY_STEP_KEYS))
         for record, source in batch:
             if record is None or not may_match(slot_of(record)):
                 continue
@@ -350,11 +352,11 @@ def tally(
             if match(label := slots.label(slot)):
                 count += 1
                 if depth:
-                    parts = label[len(below) :].split(b"/", depth)
+                    parts = label[len(base) :].split(b"/", depth)
                     end = b"/" if len(parts) > depth else b""
-                    folds[below + b"/".join(parts[:depth]) + end] += 1
-        rows = [CountRow(text_of(fold), keys) for fold, keys in folds.items()]
-        is_done = len(batch) < SLICE
+                    counts[base + b"/".join(parts[:depth]) + end] += 1
+        rows = [CountRow(text_of(prefix), keys) for prefix, keys in counts.items()]
+        is_done = len(batch) < TALLY_STEP_KEYS
         now = yield Part(rows, end={"count": count, "cursor": ""} if is_done else None)
 
 
@@ -383,7 +385,7 @@ def watch(
         after=cursor,
         clock=clocks if clock is None else clock,
         durable=durable,
-        patient_until_s=context.now.mono_s + (ALONE_PATIENCE_S if alone else PATIENCE_S),
+        patient_until_s=context.now.mono_s + (RESUME_WAIT_ALONE_S if alone else RESUME_WAIT_S),
     )
 
 
@@ -414,24 +416,24 @@ class EventStream(Stream):
         live: bool = False,
     ) -> None:
         if after is None:
-            heard = {**model.clock.copy_times(), ANY_SOURCE: model.now_ms() * TICKS_PER_MS}
+            clock = {**model.clock.copy_times(), ANY_SOURCE: model.now_ms() * TICKS_PER_MS}
         else:
-            heard = read_cursor(after)
+            clock = read_cursor(after)
         self.node = node
         self.model = model
-        self._listener = Listener(model, names, heard)
-        self._first: list[ChangeRow] = []
+        self._listener = Listener(model, names, clock)
+        self._initial_rows: list[ChangeRow] = []
         if live:
-            self._first.append(live_row(self._listener.cursor()))
+            self._initial_rows.append(live_row(self._listener.cursor()))
 
     def has_news(self, now: Instant) -> bool:
-        return bool(self._first) or self._listener.has_news()
+        return bool(self._initial_rows) or self._listener.has_news()
 
     def part(self, now: Instant) -> Part:
-        """Return the next events. There may be none, if many have other names."""
+        """Return the next events. The part is empty if all that were scanned have other names."""
         listener = self._listener
-        rows = self._first
-        self._first = []
+        rows = self._initial_rows
+        self._initial_rows = []
         size = 0
         for name, kind, payload, slot in listener.events():
             cursor = listener.cursor()
@@ -461,21 +463,21 @@ def emit(
     """Publish an event to all listeners."""
     node = context.node
     check_name(name)
-    number, payload = check_value(kind, value)
+    kind_number, payload = check_value(kind, value)
     node.durability.check_writable()
     node.capacity.check(model, len(payload))
-    events = _events(node, model)
-    entry = events.put(name, number, payload)
+    events = _events_model(node, model)
+    entry = events.put(name, kind_number, payload)
     node.accepted(events)
     return Answer({"entry": entry}, (events, events.log.end))
 
 
-def _unless_there(node: Node, fields: Fields) -> str:
+def _on_writes(node: Node, fields: Fields) -> str:
     """Classify `on` as a write if it creates its model."""
     return NOTHING if str(fields.get("model", EVENTS_MODEL)) in node.models else UNPACED
 
 
-@control_operation(writes=_unless_there)
+@control_operation(writes=_on_writes)
 def on(
     context: Context,
     *,
@@ -490,13 +492,13 @@ def on(
     for name in names:
         check_name(name)
     node = context.node
-    return EventStream(node, _events(node, model), names, after=after, live=cursor_first)
+    return EventStream(node, _events_model(node, model), names, after=after, live=cursor_first)
 
 
 # --- models of a type ----------------------------------------------------------------------------
 
 
-def _slots(node: Node, name: str) -> Slots:
+def _keyed_model(node: Node, name: str) -> Slots:
     """Return the model. Raises Refused if its type has no keys."""
     model = node.model(name)
     if not isinstance(model, Slots):
@@ -504,7 +506,7 @@ def _slots(node: Node, name: str) -> Slots:
     return model
 
 
-def _events(node: Node, name: str) -> Events:
+def _events_model(node: Node, name: str) -> Events:
     """Return the model, which is created if it does not exist. Raises Refused."""
     if name.startswith("_"):
         raise Refused(f"system model '{name:.80}' has no events")

@@ -18,8 +18,7 @@ from scuttled.version import __version__
 
 
 class Survey:
-    """Queries members that are not linked: which updates do they have of those that this node has
-    now?"""
+    """Asks members that are not linked which of this node's current updates they have."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -55,30 +54,40 @@ class Survey:
 def member_rows(node: Node, survey: Survey, wall_ms: int) -> list[dict[str, Any]]:
     """Return a row for each node of the cluster, with its state, last contact, and lag behind this
     node."""
-    mine = node.settings
     rows: list[dict[str, Any]] = [
         {
-            "node": node.author.node_id.hex(), "name": mine.name, "address": node.addresses.best,
-            "state": "self", "lag": 0, "behind": {}, "seen_ms": wall_ms, "life": node.author.life,
-            "version": __version__, **_key_facts(node, node.author.node_id),
+            "node": node.author.node_id.hex(),
+            "name": node.settings.name,
+            "address": node.addresses.best,
+            "state": "self",
+            "lag": 0,
+            "behind": {},
+            "seen_ms": wall_ms,
+            "life": node.author.life,
+            "version": __version__,
+            **_key_fields(node, node.author.node_id),
             "reachable": bool(node.addresses.best),
         }
-    ]  # fmt: skip
+    ]
     for member in sorted(node.members.known.values(), key=lambda member: member.name):
         if member.node_id != node.author.node_id:
             behind = _behind(node, survey, member)
             rows.append(
                 {
-                    "node": member.node_id.hex(), "name": member.name, "address": member.address,
+                    "node": member.node_id.hex(),
+                    "name": member.name,
+                    "address": member.address,
                     "state": state_of(node, member, wall_ms),
                     "lag": None if behind is None else sum(behind.values()),
                     "behind": {name: count for name, count in (behind or {}).items() if count},
-                    "seen_ms": _seen_ms(node, survey, member, wall_ms), "life": member.life,
-                    "version": member.version, **_key_facts(node, member.node_id),
+                    "seen_ms": _last_seen_ms(node, survey, member, wall_ms),
+                    "life": member.life,
+                    "version": member.version,
+                    **_key_fields(node, member.node_id),
                     "reachable": is_dialable(member.address),
                 }
-            )  # fmt: skip
-    return rows + _without_rows(node, {str(row["node"]) for row in rows})
+            )
+    return rows + _invited_rows(node, {str(row["node"]) for row in rows})
 
 
 class Headcount(NamedTuple):
@@ -98,9 +107,9 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
     """
     members = node.members
     known = members.count(wall_ms)
-    doubted = {*members.verdicts, *members.stopped} if node.links else set(members.known)
-    missing: list[tuple[bool, str, str]] = []  # expected to be, name, and both as words
-    for node_id in doubted - {members.author.node_id}:
+    candidates = {*members.verdicts, *members.stopped} if node.links else set(members.known)
+    missing: list[tuple[bool, str, str]] = []  # (the absence is expected, name, message)
+    for node_id in candidates - {members.author.node_id}:
         member = members.known.get(node_id)
         state = "" if member is None else state_of(node, member, wall_ms)
         if member is None or state in ("up", "forgotten") or (state == "seen" and node.links):
@@ -123,7 +132,7 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
     silent = [name for is_expected, name, _ in missing if not is_expected]
     message = f"{up:,} of {known:,} machines up"
     if missing:
-        message += f"; {format_names([each[-1] for each in missing])}"
+        message += f"; {format_names([text for _, _, text in missing])}"
     return Headcount(known, up, silent, message)
 
 
@@ -137,26 +146,28 @@ def _has_successor(node: Node, member: Member) -> bool:
     )
 
 
-def _key_facts(node: Node, node_id: NodeId) -> dict[str, str]:
+def _key_fields(node: Node, node_id: NodeId) -> dict[str, str]:
     """Return the key of a node and the name of the node that invited it, each "" if not known."""
     trust = node.trust
     key = trust.key_of(node_id) if trust is not None else None
     if trust is None or key is None:
         return {"key": "", "invited_by": ""}
-    inviters = [trust.name_of(said.signer) for said in trust.about(key) if said.kind == "admit"]
+    admissions = [statement for statement in trust.about(key) if statement.kind == "admit"]
+    inviters = [trust.name_of(admission.signer) for admission in admissions]
     if not inviters and trust.certificates_of(key):
         inviters = ["its certificate"]
     return {"key": key.hex(), "invited_by": ", ".join(dict.fromkeys(inviters))}
 
 
-def _without_rows(node: Node, shown: set[str]) -> list[dict[str, Any]]:
+def _invited_rows(node: Node, shown: set[str]) -> list[dict[str, Any]]:
     """Return rows for nodes that were invited but never joined. A node signs a statement when it
     joins."""
     trust = node.trust
     if trust is None:
         return []
-    said = trust.valid
-    joined = {each.signer for each in said} | {each.key for each in said if each.kind == "certify"}
+    statements = trust.valid
+    joined = {statement.signer for statement in statements}
+    joined |= {statement.key for statement in statements if statement.kind == "certify"}
     rows: list[dict[str, Any]] = []
     for key in trust.known - joined:
         node_id = id_of_key(key)
@@ -164,19 +175,32 @@ def _without_rows(node: Node, shown: set[str]) -> list[dict[str, Any]]:
             continue
         rows.append(
             {
-                "node": node_id.hex(), "name": trust.name_of(key), "address": "",
-                "state": "invited", "lag": 0, "behind": {},
-                "seen_ms": max(said.at_ms for said in trust.about(key)), "life": 0,
-                "version": "", **_key_facts(node, node_id), "reachable": False,
+                "node": node_id.hex(),
+                "name": trust.name_of(key),
+                "address": "",
+                "state": "invited",
+                "lag": 0,
+                "behind": {},
+                "seen_ms": max(statement.at_ms for statement in trust.about(key)),
+                "life": 0,
+                "version": "",
+                **_key_fields(node, node_id),
+                "reachable": False,
             }
-        )  # fmt: skip
+        )
     return sorted(rows, key=lambda row: str(row["name"]))
 
 
 def state_of(node: Node, member: Member, wall_ms: int) -> str:
-    """Return the state of a member: up (linked), seen (up, but not linked), stopped (shut down on
-    purpose), away (down, on a machine that is suspended at times), silent (down for another
-    reason), or forgotten (down for long)."""
+    """Return the state of a member.
+
+    up         linked
+    seen       up, but not linked
+    stopped    shut down on purpose
+    away       down, on a machine that is suspended at times
+    silent     down for another reason
+    forgotten  down for a long time
+    """
     if member.node_id in node.links:
         return "up"
     if not node.members.counts(member, wall_ms):
@@ -188,7 +212,7 @@ def state_of(node: Node, member: Member, wall_ms: int) -> str:
     return "away" if node.members.sleeps(member, wall_ms) else "silent"
 
 
-def _seen_ms(node: Node, survey: Survey, member: Member, wall_ms: int) -> int | None:
+def _last_seen_ms(node: Node, survey: Survey, member: Member, wall_ms: int) -> int | None:
     """Return when the member was last up, in ms of the wall clock, or None if that is not known."""
     link = node.links.get(member.node_id)
     if link is not None:
@@ -214,7 +238,8 @@ def _behind(node: Node, survey: Survey, member: Member) -> dict[str, int] | None
     link = node.links.get(member.node_id)
     if link is not None:
         # A model whose session has not started counts as missing.
-        lags = {name: each.lag for name, each in link.exchange.sessions.items() if each.open}
+        sessions = link.exchange.sessions
+        lags = {name: session.lag for name, session in sessions.items() if session.open}
         return {model.name: lags.get(model.name, model.log.live) for model in node.user_models()}
     behind = survey.behind(member.node_id)
     if behind is None and member.acked is not None:

@@ -52,12 +52,12 @@ def model_list(context: Context) -> Answer:
 def check_options(data_type: str, ttl_ms: int | None, keep_ms: int | None) -> dict[str, int]:
     """Return the options of a new model that are given. Raises UsageError if its type does not have
     them."""
-    kind = MODELS[data_type]
-    known = kind.settings if issubclass(kind, Slots) else ()
+    model_class = MODELS[data_type]
+    allowed = model_class.settings if issubclass(model_class, Slots) else ()
     options = {}
     for option, ms in (("ttl_ms", ttl_ms), ("keep_ms", keep_ms)):
         if ms is not None:
-            if option not in known:
+            if option not in allowed:
                 raise UsageError(f"a {data_type} has no {option.removesuffix('_ms')}")
             options[option] = ms
     return options
@@ -77,32 +77,32 @@ def model_create(
     options = check_options(type, ttl_ms, keep_ms)
     node.durability.check_writable()
     created = node.create(model, type)
-    found = node.models[model]
-    if isinstance(found, Slots):
-        other = any(found.option_ms(option) != ms for option, ms in options.items())
-        if found.cleared or other:
-            created = created or found.cleared
-            found.set_options(context.now.wall_ms, **options)
-            node.accepted(found)
-    return Answer({"created": created}, (found, found.log.end))
+    target = node.models[model]
+    if isinstance(target, Slots):
+        options_differ = any(target.option_ms(option) != ms for option, ms in options.items())
+        if target.cleared or options_differ:
+            created = created or target.cleared
+            target.set_options(context.now.wall_ms, **options)
+            node.accepted(target)
+    return Answer({"created": created}, (target, target.log.end))
 
 
 @control_operation(writes=NOTHING)
 def model_info(context: Context, *, model: str = DEFAULT_MODEL) -> Answer:
     """Return the details of a model."""
-    found = context.node.model(model)
-    log = found.log
+    target = context.node.model(model)
+    log = target.log
     return Answer(
         {
-            **model_row(found),
-            "ttl_ms": found.option_ms("ttl_ms") if isinstance(found, Slots) else 0,
-            "keep_ms": found.option_ms("keep_ms") if isinstance(found, Slots) else 0,
-            "sources": len(found.clock),
+            **model_row(target),
+            "ttl_ms": target.option_ms("ttl_ms") if isinstance(target, Slots) else 0,
+            "keep_ms": target.option_ms("keep_ms") if isinstance(target, Slots) else 0,
+            "sources": len(target.clock),
             "log": {"first": log.segments[0].first, "end": log.end, "live": log.live},
-            "clock": {source_text(source): time for source, time in found.clock.items()},
+            "clock": {source_text(source): time for source, time in target.clock.items()},
             "operations": [
                 {"name": op.name, "args": list(op.args), "words": op.words}
-                for op in type_operations.operations(type(found)).values()
+                for op in type_operations.operations(type(target)).values()
             ],
         }
     )
@@ -112,56 +112,57 @@ def model_info(context: Context, *, model: str = DEFAULT_MODEL) -> Answer:
 def model_drop(context: Context, *, model: str) -> Answer:
     """Drop a model. Return the number of keys that it had."""
     node = context.node
-    known = node.model(model)
+    existing = node.model(model)
     if model == DEFAULT_MODEL:
         message = "model 'default' can't be dropped"
         raise Refused(message, hint="scuttled del -m default --prefix ''")
-    if isinstance(known, Slots) and known.cleared:
+    if isinstance(existing, Slots) and existing.cleared:
         raise Refused(f"model '{model}' was dropped before")
-    written = node.model_to_write(model, known.data_type, frees=True)
-    if not isinstance(written, Slots):
-        raise Refused(f"model '{model}' is a {written.data_type}, which can't be dropped")
-    count = written.drop(context.now.wall_ms)
-    node.accepted(written)
-    return Answer({"count": count}, (written, written.log.end))
+    target = node.model_to_write(model, existing.data_type, frees=True)
+    if not isinstance(target, Slots):
+        raise Refused(f"model '{model}' is a {target.data_type}, which can't be dropped")
+    count = target.drop(context.now.wall_ms)
+    node.accepted(target)
+    return Answer({"count": count}, (target, target.log.end))
 
 
-def _type_called(node: Node, fields: Fields) -> str:
+def _call_writes(node: Node, fields: Fields) -> str:
     """Return the data type that a `call` writes to, or NOTHING if the operation only reads."""
     model = node.models.get(str(fields.get("model", DEFAULT_MODEL)))
     name = fields.get("operation")
     if model is None or not isinstance(name, str):
         return NOTHING
-    called = type_operations.operations(type(model)).get(name)
-    return model.data_type if called is not None and called.writes else NOTHING
+    method = type_operations.operations(type(model)).get(name)
+    return model.data_type if method is not None and method.writes else NOTHING
 
 
-@control_operation(writes=_type_called, may_wait=True)
+@control_operation(writes=_call_writes, may_wait=True)
 def call(
     context: Context, *, operation: str, args: Sequence[Any] = (), model: str = DEFAULT_MODEL
 ) -> Answer:
     """Call an operation of the model's data type. Return its result."""
     node = context.node
-    found = node.model(model)
-    before = found.log.end
+    target = node.model(model)
+    old_end = target.log.end
     if model.startswith("_"):
         raise Refused(f"system model '{model}' is read-only")
-    called = type_operations.operations(type(found)).get(operation)
-    if called is not None and called.writes:
-        node.durability.check_writable(frees=called.frees)
-        if not called.frees:
+    method = type_operations.operations(type(target)).get(operation)
+    if method is not None and method.writes:
+        node.durability.check_writable(frees=method.frees)
+        if not method.frees:
             node.capacity.check(model)
     try:
-        returned = type_operations.call(found, operation, args)
+        returned = type_operations.call(target, operation, args)
         result = exact(returned, kinds=False)
     finally:  # an operation that fails may have written something before
-        if found.log.end != before:
-            node.accepted(found)
+        if target.log.end != old_end:
+            node.accepted(target)
     try:
         protocol.encode({"result": result})
     except (ValueError, TypeError, OverflowError) as error:
         raise DataError(f"the result can't be sent: {error}") from None
-    return Answer({"result": result}, (found, found.log.end) if found.log.end != before else None)
+    until = (target, target.log.end) if target.log.end != old_end else None
+    return Answer({"result": result}, until)
 
 
 # --- backup and restore of models with custom data types (`serve --types`) ---
@@ -171,7 +172,7 @@ def call(
 #
 # * A type that is a subclass of Slots is written again, with new timestamps, like all other models.
 #   Its changes mean the same for every author; a RESET relies on that, too.
-# * Of any other type only two methods are known, which read and apply updates. Its updates are
+# * Any other type is known only by its two methods that read and apply updates. Its updates are
 #   restored unchanged, with their timestamps, their sources and the clock that covers them. Merging
 #   them twice is harmless.
 
@@ -182,14 +183,14 @@ ROW_BYTES = 64  # overhead per update, in addition to its change
 @control_operation(writes=NOTHING)
 def updates(context: Context, *, model: str) -> Answer:
     """Return all updates of a model in order of rank, and its clock."""
-    found = context.node.model(model)
+    target = context.node.model(model)
     rows = []
     size = 0
     # `history` sorts all updates, which would take a second for 200,000 keys.
-    count = found.log.live if isinstance(found, Slots) else 0
+    count = target.log.live if isinstance(target, Slots) else 0
     is_large = count * ROW_BYTES > UPDATES_BYTES_MAX
-    for update in () if is_large else found.history(Clock()):
-        change = change_of(update.record) if isinstance(found, Slots) else update.change
+    for update in () if is_large else target.history(Clock()):
+        change = change_of(update.record) if isinstance(target, Slots) else update.change
         size += len(change) + ROW_BYTES
         if is_large := size > UPDATES_BYTES_MAX:
             break
@@ -199,8 +200,8 @@ def updates(context: Context, *, model: str) -> Answer:
             f"the updates of model {model} are too large to get at once (at most "
             f"{UPDATES_BYTES_MAX:,} bytes)"
         )
-    clock = {source_text(source): time for source, time in found.clock.items()}
-    return Answer({"type": found.data_type, "updates": rows, "clock": clock})
+    clock = {source_text(source): time for source, time in target.clock.items()}
+    return Answer({"type": target.data_type, "updates": rows, "clock": clock})
 
 
 def _read_type(name: str, value: object) -> str:
@@ -223,10 +224,10 @@ def _read_updates(name: str, value: object) -> list[Update]:
 
 def _read_update(row: Any) -> Update:
     match row:
-        case [bytes(change), int(timestamp), str(named)]:
-            source = parse_source(named)
-            fits = 0 < timestamp <= TIMESTAMP_MAX and len(change) <= CHANGE_BYTES_MAX
-            if source is not None and fits:
+        case [bytes(change), int(timestamp), str(source_name)]:
+            source = parse_source(source_name)
+            in_range = 0 < timestamp <= TIMESTAMP_MAX and len(change) <= CHANGE_BYTES_MAX
+            if source is not None and in_range:
                 return Update(change, timestamp, source)
     raise DataError(f"invalid update {row!r:.80}: expected change, timestamp, source")
 
@@ -236,10 +237,10 @@ def _read_clock(name: str, value: object) -> dict[Source, int]:
     if not isinstance(value, dict):
         raise UsageError("merge needs a clock: {source: timestamp}")
     clock = {}
-    for named, time in value.items():
-        source = parse_source(named) if isinstance(named, str) else None
+    for source_name, time in value.items():
+        source = parse_source(source_name) if isinstance(source_name, str) else None
         if source is None or type(time) is not int or not 0 <= time <= TIMESTAMP_MAX:
-            raise DataError(f"invalid clock entry {named!r:.60}: {time!r:.40}")
+            raise DataError(f"invalid clock entry {source_name!r:.60}: {time!r:.40}")
         clock[source] = time
     return clock
 
@@ -257,12 +258,12 @@ def merge(
 ) -> Answer:
     """Restore the answer of `updates`, completely or, after an error, not at all."""
     node = context.node
-    latest = (context.now.wall_ms + node.max_skew_ms) * TICKS_PER_MS
-    held = node.models.get(model)
-    # Updates that the type can't take are found here, before anything is written.
+    max_timestamp = (context.now.wall_ms + node.max_skew_ms) * TICKS_PER_MS
+    existing = node.models.get(model)
+    # Try the updates on a scratch model, to find invalid ones before anything is written.
     probe = make_model(model, type, Author(node.author.node_id))
     try:
-        received = probe.receive([(u.source, [u.record]) for u in updates], stamp(latest))
+        received = probe.receive([(u.source, [u.record]) for u in updates], stamp(max_timestamp))
     except Exception as error:  # code of custom types may raise anything
         raise DataError(
             f"invalid update for a {type}: {error.__class__.__name__}: {error}"
@@ -271,40 +272,41 @@ def merge(
         raise DataError(f"{received.refused} updates are stamped in the future")
 
     if isinstance(probe, Slots):
-        # Write the changes again as new updates, unless the model has keys that are to stay.
-        keys = held.count if isinstance(held, Slots) else 0
+        # Write the changes again as new updates, unless existing keys have to be kept.
+        keys = existing.count if isinstance(existing, Slots) else 0
         if keys and not replace:
             return Answer({"count": 0, "left": keys, "deleted": 0})
-        due = _changes_due(updates, context.now.wall_ms)
-        counts = {"count": len(due), "left": 0, "deleted": keys}
+        changes = _live_changes(updates, context.now.wall_ms)
+        counts = {"count": len(changes), "left": 0, "deleted": keys}
         if dry_run:
             return Answer(counts)
-        written = node.model_to_write(model, type)
+        target = node.model_to_write(model, type)
         if keys:
-            assert isinstance(written, Slots)
-            written.drop(context.now.wall_ms)
-        for change in due:
-            written.write(change, context.now.wall_ms)
+            assert isinstance(target, Slots)
+            target.drop(context.now.wall_ms)
+        for change in changes:
+            target.write(change, context.now.wall_ms)
     else:
         # Restore the updates that the model does not cover, with their timestamps and sources.
-        known = held.clock if held is not None else Clock()
+        known = existing.clock if existing is not None else Clock()
         new = [u for u in updates if not known.covers(u.source, u.timestamp)]
         counts = {"count": len(new), "left": len(updates) - len(new), "deleted": 0}
         if dry_run:
             return Answer(counts)
-        written = node.model_to_write(model, type)
+        target = node.model_to_write(model, type)
         try:
-            check_together(written.clock, clock, model)
+            check_together(target.clock, clock, model)
         except TooManySources as error:
             raise DataError(error.message) from None
-        written.receive([(update.source, [update.record]) for update in new], stamp(latest))
+        target.receive([(update.source, [update.record]) for update in new], stamp(max_timestamp))
         # The clock comes last: it also covers updates that were forgotten where it was written.
-        written.commit(each for each in clock.items() if each[1] <= latest)  # see Session
-    node.accepted(written)
-    return Answer(counts, (written, written.log.end))
+        # As in a session, no commit may cover the future (I9).
+        target.commit((source, time) for source, time in clock.items() if time <= max_timestamp)
+    node.accepted(target)
+    return Answer(counts, (target, target.log.end))
 
 
-def _changes_due(updates: list[Update], wall_ms: int) -> list[bytes]:
+def _live_changes(updates: list[Update], wall_ms: int) -> list[bytes]:
     """Return the changes that set a key which has not expired."""
     slots = [parse(update.record, update.source) for update in updates]
     return [

@@ -27,7 +27,7 @@ from support.scenes import (
 from scuttled.client import protocol as rpc
 from scuttled.control import key_operations, model_operations
 from scuttled.control.bulk_load import STEP_ENTRIES
-from scuttled.control.cluster_operations import find_named, the_only
+from scuttled.control.cluster_operations import find_named, require_one
 from scuttled.control.operation import NOTHING, UNPACED, Answer, is_saved
 from scuttled.control.requests import OPERATIONS, Request
 from scuttled.errors import DataError, Refused, ScuttledError, StorageError, TimedOut, UsageError
@@ -207,7 +207,7 @@ def test_model_info_has_the_log_the_clock_and_the_operations(caller):
 
 
 def test_a_model_with_too_many_keys_to_get_at_once_is_refused_unread(caller, monkeypatch):
-    monkeypatch.setattr(key_operations, "WHOLE_BYTES_MAX", 800)
+    monkeypatch.setattr(key_operations, "MODEL_BYTES_MAX", 800)
     for n in range(101):
         caller.set(f"k{n}")
     monkeypatch.setattr(Map, "to_json", None)  # the text of a million keys takes ten seconds
@@ -388,11 +388,11 @@ def test_a_full_name_comes_before_the_beginning_of_an_id():
 
 
 def test_an_ambiguous_or_unknown_name_is_refused():
-    assert the_only("web1", "peer", {"abcd01": 5}) == 5
+    assert require_one("web1", "peer", {"abcd01": 5}) == 5
     with pytest.raises(Refused, match="'abcd0' matches more than one peer: abcd01, abcd02"):
-        the_only("abcd0", "peer", {"abcd01": 1, "abcd02": 2})
+        require_one("abcd0", "peer", {"abcd01": 1, "abcd02": 2})
     with pytest.raises(Refused, match="no peer 'x'") as caught:
-        the_only("x", "peer", {})
+        require_one("x", "peer", {})
     assert caught.value.hint == "scuttled peers"
 
 

@@ -299,7 +299,7 @@ async def test_a_cancelled_stream_ends_and_a_cancelled_wait_is_dropped(at):
 
 @pytest.mark.parametrize("op", ["list", "tally"])
 async def test_a_long_search_sends_empty_parts_until_its_end(at, op, monkeypatch):
-    for limit in ("SCAN_ENTRIES_MAX", "ROWS_MAX", "SLICE"):
+    for limit in ("SCAN_ENTRIES_MAX", "ROWS_MAX", "TALLY_STEP_KEYS"):
         monkeypatch.setattr(f"scuttled.control.key_operations.{limit}", 100)
     for number in range(500):
         at.member.put(f"key-{number}", b"")

@@ -7,7 +7,7 @@ from support.control_caller import NodeCaller
 from support.scenes import NOW, WALL, a_node, at, default, put, write
 
 from scuttled.control.daemon_operations import LINES_MAX, ROWS_CHARS, LogStream, last_rows
-from scuttled.control.key_operations import SLICE
+from scuttled.control.key_operations import TALLY_STEP_KEYS
 from scuttled.errors import UsageError
 from scuttled.replica.change import TEXT
 from scuttled.runtime.logs import LINES_MAX as LINES_KEPT_MAX
@@ -55,14 +55,14 @@ def test_keys_are_counted_by_folder_below_the_prefix():
 
 def test_a_key_that_is_written_during_a_count_is_counted_once():
     node = a_node(1)
-    for number in range(2 * SLICE + 1):
+    for number in range(2 * TALLY_STEP_KEYS + 1):
         put(default(node), f"k{number}")
     counting, steps = NodeCaller(node).ask("tally"), 1
     while (part := counting.part(NOW)).end is None:
         steps += 1
-        for number in range(0, 2 * SLICE, 100):
+        for number in range(0, 2 * TALLY_STEP_KEYS, 100):
             put(default(node), f"k{number}", "again")
-    assert (part.end["count"], steps) == (2 * SLICE + 1, 3)
+    assert (part.end["count"], steps) == (2 * TALLY_STEP_KEYS + 1, 3)
 
 
 # --- the log: levels, cursors, and lines that a slow reader missed -------------------------------

@@ -7,7 +7,7 @@ from support.waiting import comes_true
 
 from scuttled.config.settings import Config
 from scuttled.control.backpressure import Backpressure
-from scuttled.control.conditions import _lacking_on
+from scuttled.control.conditions import _missing_on_link
 from scuttled.daemon.status import LAG_S, Status, listening_problems
 from scuttled.environment import Environment
 from scuttled.gossip.targets import SAVED, Peer
@@ -179,7 +179,7 @@ def test_problems_of_a_link_name_the_peer(member):
     session.doubts.add("not signed")
     assert "updates in default from n2 are not verified: not signed" in problems_text(member)
     assert status_of(member).facts(LATER)["skew_ms"] == -1500
-    assert "updates of default from n2 are not verified: not signed" in _lacking_on(link)
+    assert "updates of default from n2 are not verified: not signed" in _missing_on_link(link)
 
 
 def test_updates_not_acknowledged_for_a_minute_are_a_problem(member):
