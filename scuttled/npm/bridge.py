@@ -25,8 +25,8 @@ PEERS_MAX = 1000
 PARTS_MAX = 64
 
 
-class Later(Untranslatable):
-    """A change that cannot be taken yet. The peer has to send it again later."""
+class RetryLater(Untranslatable):
+    """A change that cannot be accepted yet. The peer has to send it again later."""
 
 
 class BridgeTarget(NamedTuple):
@@ -46,12 +46,12 @@ class BridgeTarget(NamedTuple):
         if kind not in ("", BUCKET, *DIALECTS):
             known = ", ".join([BUCKET, *DIALECTS])
             raise ConfigError(f"{text!r}: {kind!r} is not one of {known}")
-        prefix, brace, rest = name.partition("{")
+        prefix, brace, part_list = name.partition("{")
         if kind != BUCKET or not brace:
             return cls(kind, name, None)
-        if not rest.endswith("}"):
+        if not part_list.endswith("}"):
             raise ConfigError(f"{text!r}: missing closing brace: write {{PART=TYPE,...}}")
-        pairs = [pair.partition("=") for pair in rest.removesuffix("}").split(",") if pair]
+        pairs = [pair.partition("=") for pair in part_list.removesuffix("}").split(",") if pair]
         parts = {part.strip(): data_type.strip() for part, _, data_type in pairs}
         if not 1 <= len(parts) <= PARTS_MAX or len(parts) < len(pairs):
             raise ConfigError(f"{text!r}: expected 1 to {PARTS_MAX} different parts")
@@ -63,18 +63,18 @@ class BridgeTarget(NamedTuple):
                 )
             try:
                 check_name("part", part)
-            except Untranslatable as why:
-                raise ConfigError(f"{text!r}: {why}") from None
+            except Untranslatable as error:
+                raise ConfigError(f"{text!r}: {error}") from None
         return cls(kind, prefix, parts)
 
 
 class PeerMemory(NamedTuple):
     """What this node and one npm peer had of each other when their last conversation ended."""
 
-    heard: dict[str, int]  # by npm id: up to which time the peer need not send again
-    given: dict[str, dict[Source, int]]  # by part: the clock of our sources that was sent
+    received: dict[str, int]  # by npm id: up to which time the peer need not send again
+    sent_clocks: dict[str, dict[Source, int]]  # by part: the clock of our sources that was sent
     sent: dict[str, int]  # by npm id or alias: the last timestamp sent
-    others: frozenset[str]  # ids whose updates the peer also has from elsewhere
+    from_elsewhere: frozenset[str]  # ids whose updates the peer also has from elsewhere
 
 
 NO_MEMORY = PeerMemory({}, {}, {}, frozenset())
@@ -94,10 +94,12 @@ class Bridge:
         self.target = target
         kind, self.name, self.declared = BridgeTarget.read(target)
         self.bucket = self.name if kind == BUCKET else None
-        # By the id of an npm peer, with the beginnings of the logs to which it refers.
+        # By the id of an npm peer, with the starts of the logs to which the memory refers.
         self._memories: OrderedDict[str, tuple[PeerMemory, tuple[int, ...]]] = OrderedDict()
-        # By part: the revision of its clock at which no npm peer had written to it; -1: one has.
-        self._unused_at: dict[str, int] = {}
+        # Parts to which an npm peer has written.
+        self._used: set[str] = set()
+        # For each other part, the revision of its clock that was last searched for such a write.
+        self._checked_revision: dict[str, int] = {}
         if self.bucket is None:
             existing = node.models.get(self.name)
             self._open(self.name, kind or (existing.data_type if existing is not None else "map"))
@@ -114,7 +116,7 @@ class Bridge:
         self.node.create(name, data_type)
         model = self.node.models[name]
         assert isinstance(model, Slots)
-        dialect(model)
+        dialect(model)  # raises if npm has no such type
         if model.log.live:
             self.keep_deleted(model)
         return model
@@ -139,31 +141,31 @@ class Bridge:
         not have. So these are the parts that were named at the start or, if none were, those that
         an npm peer has used.
         """
-        return ((part, model) for part, model in self._held() if self._is_used(part, model))
+        return ((part, model) for part, model in self._all_parts() if self._is_used(part, model))
 
     def withheld_parts(self) -> list[str]:
         """Return the parts that exist but are not sent, since no npm peer is known to have them."""
-        return [part for part, model in self._held() if not self._is_used(part, model)]
+        return [part for part, model in self._all_parts() if not self._is_used(part, model)]
 
-    def _held(self) -> Iterator[tuple[str, Slots]]:
+    def _all_parts(self) -> Iterator[tuple[str, Slots]]:
         """Yield all models that may be shared, with the names of their parts."""
         if self.bucket is None:
             model = self.node.models[self.name]
             assert isinstance(model, Slots)
             yield "", model
             return
-        for name, held in tuple(self.node.models.items()):
+        for name, candidate in tuple(self.node.models.items()):
             part = name.removeprefix(self.bucket)
             if (
-                isinstance(held, Slots)
+                isinstance(candidate, Slots)
                 and name.startswith(self.bucket)
-                and held.data_type in DIALECTS
-                and not held.is_system
+                and candidate.data_type in DIALECTS
+                and not candidate.is_system
                 and part
                 and part not in INHERITED
                 and (self.declared is None or part in self.declared)
             ):
-                yield part, held
+                yield part, candidate
 
     def _is_used(self, part: str, model: Slots) -> bool:
         """Return True if npm peers have the part: it was named, or one of them has written to it.
@@ -172,13 +174,15 @@ class Bridge:
         """
         if self.bucket is None or self.declared is not None:
             return True
-        if self._unused_at.get(part) not in (-1, model.clock.revision):
-            used = any(not life_of(source) for source, _ in model.clock.items())
-            self._unused_at[part] = -1 if used else model.clock.revision
-        return self._unused_at[part] == -1
+        if part not in self._used and self._checked_revision.get(part) != model.clock.revision:
+            self._checked_revision[part] = model.clock.revision
+            # The source of an npm id has no life.
+            if any(not life_of(source) for source, _ in model.clock.items()):
+                self._used.add(part)
+        return part in self._used
 
     def part(self, name: str) -> Slots:
-        """Return the model of a part. Raises Untranslatable, or Later if its type is not known yet.
+        """Return the model of a part. Raises Untranslatable, or RetryLater if it has no type yet.
 
         A change does not show the type: ["a", 1] may be a key and its value, an event, or a row.
         """
@@ -187,10 +191,10 @@ class Bridge:
             raise Untranslatable(f"the part {name!r:.80}, which {self.target} does not name")
         model = self.node.models.get(f"{self.bucket}{name}")
         if model is None:
-            named = f"{self.target}{{{name:.80}=TYPE}}"
-            created = f"scuttled model create {self.bucket}{name:.80} --type TYPE"
-            raise Later(
-                f"the part {name!r:.80} has no type: serve --npm ADDR={named}, or {created}"
+            target = f"{self.target}{{{name:.80}=TYPE}}"
+            command = f"scuttled model create {self.bucket}{name:.80} --type TYPE"
+            raise RetryLater(
+                f"the part {name!r:.80} has no type: serve --npm ADDR={target}, or {command}"
             )
         try:
             return self._open(model.name, model.data_type)
@@ -211,16 +215,16 @@ class Bridge:
 
     def remember(self, peer: str, memory: PeerMemory) -> None:
         """Record what was exchanged with a peer, so that it need not be sent again."""
-        self._memories[peer] = (memory, self._beginnings())
+        self._memories[peer] = (memory, self._log_starts())
         self._memories.move_to_end(peer)
         while len(self._memories) > PEERS_MAX:
             self._memories.popitem(last=False)
 
     def recall(self, peer: str) -> PeerMemory:
         """Return what was exchanged with a peer, or NO_MEMORY if a RESET has replaced a model."""
-        memory, logs = self._memories.get(peer, (NO_MEMORY, ()))
-        return memory if logs == self._beginnings() else NO_MEMORY
+        memory, log_starts = self._memories.get(peer, (NO_MEMORY, ()))
+        return memory if log_starts == self._log_starts() else NO_MEMORY
 
-    def _beginnings(self) -> tuple[int, ...]:
+    def _log_starts(self) -> tuple[int, ...]:
         """Return where the log of each part begins, which is later after a RESET."""
         return tuple(model.log.born for _, model in self.parts())

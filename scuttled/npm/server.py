@@ -21,7 +21,7 @@ from scuttled.errors import RemoteProtocolError, ScuttledError
 from scuttled.membership.notices import Problem
 from scuttled.node.node import Node
 from scuttled.npm.bridge import Bridge
-from scuttled.npm.session import HELLO_S, NpmConversation
+from scuttled.npm.session import HEADER_TIMEOUT_S, NpmConversation
 from scuttled.replica.update import Instant
 from scuttled.runtime.error_text import describe, describe_bug, first_error
 from scuttled.runtime.logs import FROM_STRANGERS
@@ -40,7 +40,7 @@ RETRY_MAX_S = 30.0
 # Peers that are listed after they have left, and for how many seconds.
 GONE_MAX = 100
 GONE_REPORTED_S = 3600.0
-LEFT_HINT = "scuttled peers, for what was left out; scuttled help npm, for the reasons"
+LEFT_OUT_HINT = "scuttled peers, for what was left out; scuttled help npm, for the reasons"
 
 
 # --- the table of npm peers ----------------------------------------------------------------------
@@ -51,32 +51,35 @@ class NpmPeer:
     """An npm peer that is connected, has left, or is dialled."""
 
     address: str
-    talk: NpmConversation  # the current one, the last one, or the first one to come
+    conversation: NpmConversation  # the current one, the last one, or the first one to come
     dialled: bool = False  # this node keeps dialling it
-    came: Instant | None = None  # when the last connection was made
-    left: Instant | None = None  # when that ended; None while it lasts
-    why: str = "connecting"  # why it is not connected
+    connected_at: Instant | None = None  # of the last connection
+    disconnected_at: Instant | None = None  # None while it lasts
+    reason: str = "connecting"  # why it is not connected
 
     @property
     def is_up(self) -> bool:
-        return self.came is not None and self.left is None
+        return self.connected_at is not None and self.disconnected_at is None
 
     @property
     def problems(self) -> str:
         """What did not get through in either direction, and why."""
-        talk = self.talk
-        parts = [left_out_text(talk.left_out), left_out_text(talk.not_sent, "not sent")]
-        for part in talk.bridge.withheld_parts() if talk.peer else ():
+        conversation = self.conversation
+        parts = [
+            _format_causes(conversation.left_out),
+            _format_causes(conversation.not_sent, "not sent"),
+        ]
+        for part in conversation.bridge.withheld_parts() if conversation.peer else ():
             parts.append(f"part {part!r:.80} not sent: no npm peer uses it")
         return "; ".join(filter(None, parts))
 
     def row(self) -> dict[str, Any]:
         """Return the row that `peers` and `status` show."""
-        talk = self.talk
-        seen = self.left or talk.received_at or self.came
+        conversation = self.conversation
+        seen = self.disconnected_at or conversation.received_at or self.connected_at
         return {
             "node": "",
-            "name": talk.peer,
+            "name": conversation.peer,
             "address": self.address,
             "state": "npm" if self.is_up else "npm-down" if self.dialled else "npm-gone",
             "rtt_ms": None,
@@ -84,88 +87,92 @@ class NpmPeer:
             "lag_ms": None,
             "seen_ms": seen.wall_ms if seen is not None else None,
             "version": "",
-            "reason": "; ".join(filter(None, ["" if self.is_up else self.why, self.problems])),
+            "reason": "; ".join(filter(None, ["" if self.is_up else self.reason, self.problems])),
             "hint": "",
             "configured": self.address if self.dialled else "",
             "npm": {
-                "model": talk.bridge.target,
+                "model": conversation.bridge.target,
                 "dialled": self.dialled,
-                "updates_in": talk.updates_in,
-                "updates_out": talk.updates_out,
-                "left_out": dict(talk.left_out),
-                "not_sent": dict(talk.not_sent),
+                "updates_in": conversation.updates_in,
+                "updates_out": conversation.updates_out,
+                "left_out": dict(conversation.left_out),
+                "not_sent": dict(conversation.not_sent),
             },
         }
 
 
-def left_out_text(causes: Mapping[str, int], what: str = "left out") -> str:
+def _format_causes(causes: Mapping[str, int], label: str = "left out") -> str:
     """Format counts by cause: `3 left out: an update from the future; 1 left out: ...`"""
-    return "; ".join(f"{count} {what}: {why}" for why, count in causes.items())
+    return "; ".join(f"{count} {label}: {cause}" for cause, count in causes.items())
 
 
 @dataclass(slots=True)
 class NpmPeers:
     """All npm peers of a node.
 
-    npm draws a new id at each page load, so most peers never return. A peer that has left stays in
+    npm picks a new id at each page load, so most peers never return. A peer that has left stays in
     the table only if an update was left out, or if this node closed the connection.
     """
 
     dialled: list[NpmPeer] = field(default_factory=list)
-    here: list[NpmPeer] = field(default_factory=list)
+    connected: list[NpmPeer] = field(default_factory=list)
     _gone: OrderedDict[tuple[str, str], NpmPeer] = field(default_factory=OrderedDict)
 
-    def come(self, peer: NpmPeer, now: Instant) -> None:
+    def add(self, peer: NpmPeer, now: Instant) -> None:
         """Add a peer that has connected."""
-        peer.came = now
-        peer.left = None
-        self.here.append(peer)
-        self._gone.pop(_key(peer), None)
+        peer.connected_at = now
+        peer.disconnected_at = None
+        self.connected.append(peer)
+        self._gone.pop(_peer_key(peer), None)
 
-    def go(self, peer: NpmPeer, why: str, now: Instant, *, our_doing: bool) -> None:
-        """Move a peer to those that have left, for the reason `why`.
+    def remove(self, peer: NpmPeer, reason: str, now: Instant, *, by_error: bool) -> None:
+        """Move a peer to those that have left.
 
-        `our_doing` tells that this node ended the conversation, because of an error.
+        `by_error` means that this node ended the conversation because of an error.
         """
-        self.here.remove(peer)
-        peer.left = now
-        peer.why = why
-        self._gone.pop(_key(peer), None)
-        if not peer.dialled and (our_doing or peer.talk.left_out or peer.talk.not_sent):
-            self._gone[_key(peer)] = peer
+        self.connected.remove(peer)
+        peer.disconnected_at = now
+        peer.reason = reason
+        self._gone.pop(_peer_key(peer), None)
+        lost_updates = peer.conversation.left_out or peer.conversation.not_sent
+        if not peer.dialled and (by_error or lost_updates):
+            self._gone[_peer_key(peer)] = peer
             while len(self._gone) > GONE_MAX:
                 self._gone.popitem(last=False)
 
     def rows(self, now: Instant) -> list[dict[str, Any]]:
         """Return the rows that `peers` and `status` show."""
         down = [peer for peer in self.dialled if not peer.is_up]
-        return [peer.row() for peer in (*self.here, *down, *self._gone_lately(now))]
+        return [peer.row() for peer in (*self.connected, *down, *self._recently_gone(now))]
 
     def problems(self, now: Instant) -> list[Problem]:
         """Return a problem for each peer that is unreachable or had updates left out."""
-        found = []
+        problems = []
         for peer in self.dialled:
             if not peer.is_up:
-                message = f"npm peer {peer.address} is not connected: {peer.why}"
-                found.append(Problem("npm", message, about=peer.address))
-        for peer in (*self.here, *self._gone_lately(now)):
-            if message := left_out_text(peer.talk.left_out):
-                who = peer.talk.peer or peer.address
-                message = f"updates of npm peer {who}: {message}"
-                found.append(Problem("npm-left-out", message, LEFT_HINT, about=who))
-        return found
+                message = f"npm peer {peer.address} is not connected: {peer.reason}"
+                problems.append(Problem("npm", message, about=peer.address))
+        for peer in (*self.connected, *self._recently_gone(now)):
+            if message := _format_causes(peer.conversation.left_out):
+                name = peer.conversation.peer or peer.address
+                message = f"updates of npm peer {name}: {message}"
+                problems.append(Problem("npm-left-out", message, LEFT_OUT_HINT, about=name))
+        return problems
 
-    def _gone_lately(self, now: Instant) -> list[NpmPeer]:
-        here = set(map(_key, self.here))  # a peer sends its id only after it has connected
-        gone = [peer for key, peer in self._gone.items() if key not in here]
+    def _recently_gone(self, now: Instant) -> list[NpmPeer]:
+        # A peer sends its id only after it has connected, so `add` may have missed its old entry.
+        connected = set(map(_peer_key, self.connected))
+        gone = [peer for key, peer in self._gone.items() if key not in connected]
         return [
-            peer for peer in gone if peer.left and now.mono_s - peer.left.mono_s < GONE_REPORTED_S
+            peer
+            for peer in gone
+            if peer.disconnected_at and now.mono_s - peer.disconnected_at.mono_s < GONE_REPORTED_S
         ]
 
 
-def _key(peer: NpmPeer) -> tuple[str, str]:
+def _peer_key(peer: NpmPeer) -> tuple[str, str]:
     host = peer.address.rpartition(":")[0] or peer.address
-    return peer.talk.bridge.target, peer.talk.peer or host
+    return peer.conversation.bridge.target, peer.conversation.peer or host
 
 
 # --- connections ---------------------------------------------------------------------------------
@@ -197,8 +204,8 @@ class NpmServer:
             self.listeners.append((self._bridge(target), opened))
         for text in connect:
             address, _, target = text.partition("=")
-            talk = NpmConversation(self._bridge(target), read_clocks())
-            self.peers.dialled.append(NpmPeer(address, talk, dialled=True))
+            conversation = NpmConversation(self._bridge(target), read_clocks())
+            self.peers.dialled.append(NpmPeer(address, conversation, dialled=True))
 
     def _bridge(self, target: str) -> Bridge:
         if target not in self._bridges:
@@ -207,36 +214,36 @@ class NpmServer:
 
     async def serve(self, bridge: Bridge, stream: trio.SocketStream) -> None:
         """Serve a connection from an npm peer, and close its stream at the end."""
-        who = remote_name(stream)
-        if len(self.peers.here) >= CONNECTIONS_MAX:
+        address = remote_name(stream)
+        if len(self.peers.connected) >= CONNECTIONS_MAX:
             message = "npm peer %s closed: too many are connected (%d)"
-            logger.warning(message, who, CONNECTIONS_MAX, extra=FROM_STRANGERS)
+            logger.warning(message, address, CONNECTIONS_MAX, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
-        await self._run(NpmPeer(who, NpmConversation(bridge, read_clocks())), stream)
+        await self._run(NpmPeer(address, NpmConversation(bridge, read_clocks())), stream)
 
     async def keep_dialling(self, peer: NpmPeer) -> None:
         """Keep a connection to one npm peer. Redials after each failure, and never returns."""
         backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S, self.rng.uniform)
         while True:
-            why = ""
+            reason = ""
             try:
                 with trio.fail_after(DIAL_S):
                     stream = await dial(peer.address, insecure=self.insecure)
             except trio.TooSlowError:
-                why = f"no answer within {DIAL_S:.0f} s"
+                reason = f"no answer within {DIAL_S:.0f} s"
             except ScuttledError as error:
-                why = f"{error.message} (hint: {error.hint})" if error.hint else error.message
+                reason = f"{error.message} (hint: {error.hint})" if error.hint else error.message
             except OSError as error:
-                why = describe(error)
+                reason = describe(error)
             else:
-                peer.talk = NpmConversation(peer.talk.bridge, read_clocks())
+                peer.conversation = NpmConversation(peer.conversation.bridge, read_clocks())
                 await self._run(peer, stream)
-                if peer.talk.peer:
+                if peer.conversation.peer:
                     backoff.reset()
-            if why and why != peer.why:
-                peer.why = why
-                logger.info("npm peer %s: %s", peer.address, why)
+            if reason and reason != peer.reason:
+                peer.reason = reason
+                logger.info("npm peer %s: %s", peer.address, reason)
             await trio.sleep(backoff.next_s())
 
     async def _run(self, peer: NpmPeer, stream: trio.SocketStream) -> None:
@@ -244,65 +251,67 @@ class NpmServer:
         wakeup = Wakeup()
         node = self.node
         reason = "the connection was closed"
-        our_doing = False
-        keep_alive(stream)  # npm has no message for it
-        self.peers.come(peer, read_clocks())
+        by_error = False
+        keep_alive(stream)  # npm's protocol has no heartbeat
+        self.peers.add(peer, read_clocks())
         try:
             with node.watchers.add(wakeup.ring), node.waiters.add(wakeup.ring):
                 async with stream, trio.open_nursery() as nursery:
-                    nursery.start_soon(_write, peer.talk, stream, wakeup)
-                    await _read(peer, stream, wakeup)
+                    nursery.start_soon(_send_loop, peer.conversation, stream, wakeup)
+                    await _receive_loop(peer, stream, wakeup)
                     nursery.cancel_scope.cancel()
         except* ScuttledError as group:
             reason = str(first_error(group))
-            our_doing = True
+            by_error = True
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             reason = "the connection was lost"
         except* Exception as group:
             # A bug that a peer can reach must not end the daemon or another peer (I8).
             logger.exception("a bug in the connection with npm peer %s", peer.address)
             reason = describe_bug(first_error(group))
-            our_doing = True
+            by_error = True
         finally:
-            talk = peer.talk
-            talk.end()
-            self.peers.go(peer, reason, read_clocks(), our_doing=our_doing)
-            name = f"{talk.peer} ({peer.address})" if talk.peer else peer.address
-            counts = f"{talk.updates_in} updates in, {talk.updates_out} out"
+            conversation = peer.conversation
+            conversation.end()
+            self.peers.remove(peer, reason, read_clocks(), by_error=by_error)
+            name = f"{conversation.peer} ({peer.address})" if conversation.peer else peer.address
+            counts = f"{conversation.updates_in} updates in, {conversation.updates_out} out"
             message = "; ".join(filter(None, [counts, peer.problems]))
-            stranger = None if talk.peer else FROM_STRANGERS
-            logger.info("npm peer %s ended: %s; %s", name, peer.why, message, extra=stranger)
+            extra = None if conversation.peer else FROM_STRANGERS
+            logger.info("npm peer %s ended: %s; %s", name, peer.reason, message, extra=extra)
 
 
-async def _read(peer: NpmPeer, stream: trio.SocketStream, wakeup: Wakeup) -> None:
-    talk = peer.talk
-    told: set[str] = set()  # causes that were logged already, each of them once
-    with trio.move_on_after(HELLO_S) as patience:
+async def _receive_loop(peer: NpmPeer, stream: trio.SocketStream, wakeup: Wakeup) -> None:
+    conversation = peer.conversation
+    logged_causes: set[str] = set()  # each cause is logged once
+    with trio.move_on_after(HEADER_TIMEOUT_S) as header_timeout:
         while True:
             data = await stream.receive_some()
             if not data:
                 return
-            met = bool(talk.peer)
-            talk.feed(bytes(data), read_clocks())
-            if talk.peer and not met:
-                patience.deadline = inf
-                logger.info("npm peer %s is up (%s)", talk.peer, peer.address)
-            for why in talk.left_out.keys() - told:
-                told.add(why)
-                who = talk.peer or peer.address
-                logger.warning("npm peer %s: an update was left out: %s", who, why)
+            had_header = bool(conversation.peer)
+            conversation.feed(bytes(data), read_clocks())
+            if conversation.peer and not had_header:
+                header_timeout.deadline = inf
+                logger.info("npm peer %s is up (%s)", conversation.peer, peer.address)
+            for cause in conversation.left_out.keys() - logged_causes:
+                logged_causes.add(cause)
+                name = conversation.peer or peer.address
+                logger.warning("npm peer %s: an update was left out: %s", name, cause)
             wakeup.ring()
-    raise RemoteProtocolError(f"no header within {HELLO_S:.0f} s")
+    raise RemoteProtocolError(f"no header within {HEADER_TIMEOUT_S:.0f} s")
 
 
-async def _write(talk: NpmConversation, stream: trio.SocketStream, wakeup: Wakeup) -> None:
-    outlet = StreamWriter(stream)
+async def _send_loop(
+    conversation: NpmConversation, stream: trio.SocketStream, wakeup: Wakeup
+) -> None:
+    writer = StreamWriter(stream)
     while True:
         now = read_clocks()
-        if talk.wants_to_send(now):
-            if not await send_drawn(talk.draw, outlet, read_clocks):
-                await trio.lowlevel.checkpoint()  # it has more to search
+        if conversation.wants_to_send(now):
+            if not await send_drawn(conversation.draw, writer, read_clocks):
+                await trio.lowlevel.checkpoint()  # nothing to send yet, but more to scan
             continue
-        due_s = talk.due_s()
+        due_s = conversation.due_s()
         with trio.move_on_after(inf if due_s is None else max(due_s - now.mono_s, 0)):
             await wakeup.wait()

@@ -44,7 +44,7 @@ class Untranslatable(DataError):
     """A change that one of the two protocols cannot express, with the reason."""
 
 
-# --- what ends an npm process --------------------------------------------------------------------
+# --- what crashes an npm process -----------------------------------------------------------------
 
 # `store["constructor"]` is a function, where npm expects an update or undefined.
 INHERITED = frozenset(
@@ -61,26 +61,26 @@ INTERNAL = frozenset(
         "unstream unclone"
     ).split()
 )
-# JSON.stringify of node fails between 4,000 and 6,000 levels, and throws. Python reads up to 1,000,
-# less the calls under way. A value that it can't read would be sent as text.
+# node's JSON.stringify throws between 4,000 and 6,000 levels. Python reads up to 1,000, minus the
+# depth of its call stack. A value that Python can't read would be sent as text.
 NESTING_MAX = 800
-_NO_BRACKETS = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[^][{}"]++', re.DOTALL)
+_NOT_BRACKETS = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[^][{}"]++', re.DOTALL)
 
 
-def check_name(what: str, name: object, harmful: frozenset[str] = INHERITED) -> None:
+def check_name(role: str, name: object, harmful: frozenset[str] = INHERITED) -> None:
     """Raise Untranslatable if a name would harm an npm process."""
     if isinstance(name, str) and name in harmful:
-        raise Untranslatable(f"the {what} {name}, which ends or upsets an npm process")
+        raise Untranslatable(f"the {role} {name}, which ends or upsets an npm process")
 
 
 def nesting(text: bytes) -> tuple[int, int]:
     """Return the greatest depth of brackets in a JSON text, and how many are open at its end."""
-    brackets = _NO_BRACKETS.sub(b"", text)
+    brackets = _NOT_BRACKETS.sub(b"", text)
     depths = [0, *accumulate(1 if bracket in b"[{" else -1 for bracket in brackets)]
     return max(depths), depths[-1]
 
 
-def _names_in(change: Any) -> Iterator[object]:
+def _property_names(change: Any) -> Iterator[object]:
     """Yield what some npm type would use as the name of a property."""
     match change:
         case dict():
@@ -95,16 +95,16 @@ def _names_in(change: Any) -> Iterator[object]:
                 yield from path
 
 
-def _check_entry(change: Any, *, ours: bool) -> None:
+def _check_entry(change: Any, *, native: bool) -> None:
     """Raise Untranslatable if this entry of a log would harm an npm process.
 
     A log may be of any type at npm, so the entry must be safe for every type that we know. An entry
-    written by an npm peer has proven to be harmless there; those written here (`ours`) have to meet
-    further rules.
+    written by an npm peer has proven to be harmless there. Those written in this cluster (`native`)
+    have to meet more rules.
     """
-    for name in _names_in(change):
+    for name in _property_names(change):
         check_name("name", name)
-    if not ours:
+    if not native:
         return
     match change:
         case {"push": int() | float() | str() as pushed} if pushed:
@@ -171,7 +171,7 @@ def npm_id(slot: Slot) -> str:
     return (Origin.of(slot).id if bridged else "") or source_text(slot.source)
 
 
-def is_ours(slot: Slot) -> bool:
+def is_native(slot: Slot) -> bool:
     """Return True if a node of this cluster wrote the update, not an npm peer."""
     return parse_source(npm_id(slot)) is not None
 
@@ -194,13 +194,13 @@ class Translated(NamedTuple):
 class Dialect(NamedTuple):
     """Translates one data type in both directions.
 
-    `hear` converts an npm change, with its time in ticks and its source. `say` converts one of our
-    slots, which may be deleted or expired (`shown` is False). `hear` raises DataError or UsageError
-    for what it can't convert, and `say` Untranslatable.
+    `from_npm(change, ticks, source)` raises DataError or UsageError for a change that it can't
+    convert. `to_npm(slot, shown)` raises Untranslatable; `shown` is False for a slot that is
+    deleted or expired.
     """
 
-    hear: Callable[[Any, int, Source], Translated]
-    say: Callable[[Slot, bool], Any]
+    from_npm: Callable[[Any, int, Source], Translated]
+    to_npm: Callable[[Slot, bool], Any]
 
 
 def _pack(value: Any) -> tuple[int, bytes]:
@@ -222,7 +222,7 @@ def _unpack(kind: int, payload: bytes) -> Any:
     return unpack(kind, payload)
 
 
-def name_of(value: Any) -> Any:
+def property_name(value: Any) -> Any:
     """Return a number or boolean as JavaScript writes it in the name of a property.
 
     Any other value is returned unchanged.
@@ -242,7 +242,7 @@ def _map_from_npm(change: Any, ticks: int, source: Source) -> Translated:
     match change:
         case [key, value] if key != "__proto__":
             packed = (DELETED, b"") if value is None else _pack(value)
-            return Translated(key_slot(name_of(key)), *packed)
+            return Translated(key_slot(property_name(key)), *packed)
     raise Untranslatable('a change that is not ["key", value]')
 
 
@@ -265,7 +265,7 @@ def _entry_to_npm(slot: Slot, shown: bool) -> Any:
 
 def _log_entry_to_npm(slot: Slot, shown: bool) -> Any:
     change = _entry_to_npm(slot, shown)
-    _check_entry(change, ours=is_ours(slot))
+    _check_entry(change, native=is_native(slot))
     return change
 
 
@@ -273,10 +273,10 @@ def _event_from_npm(change: Any, ticks: int, source: Source) -> Translated:
     if not isinstance(change, list) or not change:
         raise Untranslatable('a change that is not ["name", argument, ...]')
     name, *arguments = change
-    many = len(arguments)
-    kind, payload = _pack(arguments[0] if many == 1 else arguments if many else None)
-    data = event_payload(name_of(name), kind, payload)
-    return Translated(entry_slot(ticks, source), BYTES, data, many)
+    count = len(arguments)
+    kind, payload = _pack(arguments[0] if count == 1 else arguments if count else None)
+    data = event_payload(property_name(name), kind, payload)
+    return Translated(entry_slot(ticks, source), BYTES, data, count)
 
 
 def _event_to_npm(slot: Slot, shown: bool) -> Any:
@@ -285,10 +285,10 @@ def _event_to_npm(slot: Slot, shown: bool) -> Any:
     name, kind, payload = read_event(slot)
     check_name("event name", name, INHERITED | INTERNAL)
     value = _unpack(KIND_NUMBERS[kind], payload)
-    many = Origin.of(slot).arguments
-    if many != 1 and isinstance(value, list) and len(value) == many:
+    count = Origin.of(slot).arguments
+    if count != 1 and isinstance(value, list) and len(value) == count:
         return [name, *value]
-    return [name] if value is None and many == 0 else [name, value]
+    return [name] if value is None and count == 0 else [name, value]
 
 
 DIALECTS = {
@@ -327,13 +327,13 @@ SOURCES_MAX = 20_000
 SYNC = b'"SYNC"\n'
 
 
-class LeftOut(NamedTuple):
+class SkippedLine(NamedTuple):
     """A line that was skipped although it may be valid npm, and the reason."""
 
-    why: str
+    reason: str
 
 
-TOO_LONG = LeftOut(f"a line of more than {LINE_BYTES_MAX} bytes")
+TOO_LONG = SkippedLine(f"a line of more than {LINE_BYTES_MAX} bytes")
 
 
 class LineDecoder:
@@ -344,36 +344,36 @@ class LineDecoder:
     """
 
     def __init__(self) -> None:
-        self._rest = bytearray()
+        self._buffer = bytearray()
         self._dropping = False  # the rest of a line that was too long is skipped
 
     def feed(self, data: bytes) -> Iterator[Any]:
         """Yield the messages that `data` completes."""
-        self._rest += data
-        *lines, self._rest = self._rest.split(b"\n")
+        self._buffer += data
+        *lines, self._buffer = self._buffer.split(b"\n")
         for line in lines:
             if not self._dropping:
                 yield TOO_LONG if len(line) > LINE_BYTES_MAX else _read_line(bytes(line))
             self._dropping = False
-        if len(self._rest) > LINE_BYTES_MAX and not self._dropping:
+        if len(self._buffer) > LINE_BYTES_MAX and not self._dropping:
             self._dropping = True
             yield TOO_LONG
         if self._dropping:
-            self._rest.clear()
+            self._buffer.clear()
 
 
 def _read_line(line: bytes) -> Any:
     try:
-        return read_json(line)  # JavaScript has no other numbers: it sends null instead
+        return read_json(line)  # rejects NaN and Infinity, for which JavaScript sends null
     except RecursionError:
         _, still_open = nesting(line)
         if not still_open:  # JavaScript has no such limit
-            return LeftOut("a line that is nested too deep")
-        what = "nested too deeply"
+            return SkippedLine("a line that is nested too deep")
+        problem = "nested too deeply"
     except ValueError:
-        what = "not JSON"
-    shown = line[:60].decode("utf-8", "backslashreplace")
-    raise RemoteProtocolError(f"line is {what}: {shown!r}")
+        problem = "not JSON"
+    excerpt = line[:60].decode("utf-8", "backslashreplace")
+    raise RemoteProtocolError(f"line is {problem}: {excerpt!r}")
 
 
 def write_line(message: Any) -> bytes:
@@ -384,7 +384,7 @@ def write_line(message: Any) -> bytes:
     text = json.dumps(message, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
     try:
         return text.encode() + b"\n"
-    except UnicodeEncodeError:  # half of a surrogate pair, which JSON can say in ASCII only
+    except UnicodeEncodeError:  # half of a surrogate pair, which JSON can hold only as an escape
         return json.dumps(message, separators=(",", ":"), allow_nan=False).encode() + b"\n"
 
 
@@ -393,12 +393,12 @@ def is_id(value: object) -> bool:
 
     This node also limits its length, and rejects control characters.
     """
-    named = isinstance(value, str) and 0 < len(value) <= ID_CHARS_MAX and value != "__proto__"
-    return named and not has_control(str(value))
+    is_name = isinstance(value, str) and 0 < len(value) <= ID_CHARS_MAX and value != "__proto__"
+    return is_name and not has_control(str(value))
 
 
-def ticks_of(value: object) -> int | None:
-    """Return npm's milliseconds in ticks, or None if `value` is no time or finer than a tick.
+def to_ticks(value: object) -> int | None:
+    """Return npm's milliseconds in ticks, or None if `value` is not a time or is finer than a tick.
 
     For current dates, a double has steps of 1/4096 ms, which is one tick. So nothing is lost.
     """
@@ -408,10 +408,10 @@ def ticks_of(value: object) -> int | None:
     return int(ticks) if ticks <= TIMESTAMP_MAX and ticks == int(ticks) else None
 
 
-def time_of(ticks: int) -> int | float:
+def to_npm_time(ticks: int) -> int | float:
     """Return ticks as npm writes a time: a whole number of milliseconds has no decimal point."""
-    whole, rest = divmod(ticks, TICKS_PER_MS)
-    return ticks / TICKS_PER_MS if rest else whole
+    ms, fraction = divmod(ticks, TICKS_PER_MS)
+    return ticks / TICKS_PER_MS if fraction else ms
 
 
 def read_clock(header: dict[str, Any]) -> dict[str, int]:
@@ -422,14 +422,14 @@ def read_clock(header: dict[str, Any]) -> dict[str, int]:
     clock = header.get("clock")
     if not isinstance(clock, dict) or not is_id(header.get("id")):
         raise RemoteProtocolError("header has no valid id or clock")
-    times = {source: ticks_of(time) for source, time in clock.items() if is_id(source)}
+    times = {source: to_ticks(time) for source, time in clock.items() if is_id(source)}
     return {source: ticks for source, ticks in times.items() if ticks is not None}
 
 
 # --- how updates are named on npm's side, and which of them a peer has ---
 #
 # npm drops every update that is not later than the last one of its id. So an update that comes late
-# is sent under an alias: its id with a `~` behind it, or as many as it takes.
+# is sent under an alias: its id followed by as many `~` as needed. The consequences:
 #
 #     an id starts again, empty, at another daemon    all peers get what it wrote before, itself too
 #     one id is connected to two daemons              each event is delivered once
@@ -446,40 +446,40 @@ ALIASES_MAX = 16
 
 
 def base_id(npm: str) -> str:
-    """Return the id that an alias belongs to, or `npm` itself if it is no alias."""
+    """Return the id that an alias belongs to, or `npm` itself if it is not an alias."""
     return npm.rstrip(ALIAS) or npm
 
 
-def namesake(npm: str) -> Source:
+def entry_source(npm: str) -> Source:
     """Return the source that names the entries of an npm id. It is the same on all nodes."""
     return bridged_source(Source(b""), id_bytes(base_id(npm)))
 
 
-SHARED_MAX = 4096  # updates; they take about half a megabyte
+RECENT_MAX = 4096  # updates; they take about half a megabyte
 
 
-class Shared:
-    """The last SHARED_MAX updates that went over one connection, in either direction (I7).
+class RecentUpdates:
+    """The last RECENT_MAX updates that went over one connection, in either direction (I7).
 
     npm's clock of an id means "I have all of it up to there". That is true of an id that lives in
-    one place. An id that two daemons know reaches a third one in two strands, and a peer with the
-    later half may lack the earlier one. So the updates are remembered one by one for as long as
-    needed: until the other strand, which gossip brings, has come.
+    one place. The updates of an id that is connected to two daemons reach a third one by two paths,
+    so a peer that has the later updates may lack the earlier ones. Therefore updates are remembered
+    one by one, long enough for gossip to bring those of the other path.
     """
 
     def __init__(self) -> None:
         self._recent: OrderedDict[int, tuple[str, int]] = OrderedDict()
         # By id: the latest time of an update that was dropped from `_recent`.
-        self._forgotten: dict[str, int] = {}
+        self._evicted_upto: dict[str, int] = {}
         # Entries that the peer has removed, or has under another name.
         self._removed: OrderedDict[bytes, None] = OrderedDict()
 
     def add(self, npm: str, ticks: int, slot: bytes, part: str) -> None:
         """Record an update that was sent or received."""
         self._recent[hash((npm, ticks, slot, part))] = (npm, ticks)
-        while len(self._recent) > SHARED_MAX:
-            _, (gone, upto) = self._recent.popitem(last=False)
-            self._forgotten[gone] = max(upto, self._forgotten.get(gone, 0))
+        while len(self._recent) > RECENT_MAX:
+            _, (old_id, old_ticks) = self._recent.popitem(last=False)
+            self._evicted_upto[old_id] = max(old_ticks, self._evicted_upto.get(old_id, 0))
 
     def has(self, npm: str, ticks: int, slot: bytes, part: str) -> bool:
         """Return True if the update was certainly sent or received."""
@@ -487,16 +487,16 @@ class Shared:
 
     def may_have(self, npm: str, ticks: int) -> bool:
         """Return True if the update may have been sent or received before `_recent` begins."""
-        return ticks <= self._forgotten.get(npm, 0)
+        return ticks <= self._evicted_upto.get(npm, 0)
 
     # append-only crashes when it is asked to remove an entry that it does not have, or the same one
     # again. A peer that was offline never learns of a removal, and others never learn of what it
     # removed. So a removal is sent only for an entry that went over this very connection, under its
     # own name, and was not removed since.
 
-    def note_removed(self, slot: bytes) -> None:
+    def mark_removed(self, slot: bytes) -> None:
         self._removed[slot] = None
-        while len(self._removed) > SHARED_MAX:  # an entry always precedes its removal
+        while len(self._removed) > RECENT_MAX:  # an entry always precedes its removal
             self._removed.popitem(last=False)
 
     def is_removed(self, slot: bytes) -> bool:
@@ -507,10 +507,10 @@ def is_push(change: Any) -> bool:
     return isinstance(change, dict) and bool(change.get("push"))
 
 
-def removed_slot(change: Any, *, ours: bool) -> bytes | None:
+def removed_slot(change: Any, *, native: bool) -> bytes | None:
     """Return the slot of the entry that `{"remove": "SOURCE:MILLISECONDS"}` names, else None.
 
-    Raises Untranslatable at a removal written here (`ours`) that does not name a possible entry. A
+    Raises Untranslatable if a removal written in this cluster (`native`) names no possible entry. A
     change of an npm peer may be of another type, in which `remove` has another meaning.
     """
     if not isinstance(change, dict) or not change.get("remove") or is_push(change):
@@ -518,11 +518,11 @@ def removed_slot(change: Any, *, ours: bool) -> bytes | None:
     name = change["remove"]
     source, _, time = name.rpartition(":") if isinstance(name, str) else ("", "", "")
     try:
-        ticks = ticks_of(float(time) if "." in time else int(time))
+        ticks = to_ticks(float(time) if "." in time else int(time))
     except ValueError:
         ticks = None
     if ticks is not None and is_id(source):
-        return entry_slot(ticks, parse_source(source) or namesake(source))
-    if ours:
+        return entry_slot(ticks, parse_source(source) or entry_source(source))
+    if native:
         raise Untranslatable("a removal that does not name an entry as SOURCE:MILLISECONDS")
     return None

@@ -63,8 +63,8 @@ class NpmServer(Target):
         try:
             for piece in Mutator(rng).chunks(data):
                 talk.feed(piece, NOW)
-                assert len(talk._lines._rest) <= translation.LINE_BYTES_MAX
-                assert len(talk._heard) <= SOURCES_MAX + 1
+                assert len(talk._decoder._buffer) <= translation.LINE_BYTES_MAX
+                assert len(talk._received) <= SOURCES_MAX + 1
                 assert len(talk.left_out) <= session.CAUSES_MAX + 1
                 assert all(len(why) < 1000 for why in talk.left_out)
                 if rng.random() < 0.3:

@@ -12,9 +12,13 @@ NAMED = [
     ("protocol/session.py", "if message.round == self._their_round:", "if True:"),
     ("protocol/session.py", " and not self.refused", ""),
     ("replica/scuttlebutt.py", "if timestamp <= known:", "if timestamp < known:"),
-    ("npm/session.py", "if self._synced_in:  # else", "if True:  # else"),
-    ("npm/session.py", "ours is not None and model.clock.covers(ours, ticks)", "False"),
-    ("npm/session.py", "_settle_tie(model, before, ticks, now)", "pass"),
+    ("npm/session.py", "if self._received_sync:  # else", "if True:  # else"),
+    (
+        "npm/session.py",
+        "native_source is not None and model.clock.covers(native_source, ticks)",
+        "False",
+    ),
+    ("npm/session.py", "_break_tie(model, previous, ticks, now)", "pass"),
     ("control/server.py", " or len(self._unsaved) > UNSAVED_MAX", ""),
 ]
 

@@ -25,10 +25,10 @@ BEGAN = Instant(-112.5, 1_700_000_000_000)
 LATER = Instant(-100.0, 1_700_000_012_500)
 
 
-def status_of(member, storage=None, guests=None):
+def status_of(member, storage=None, npm_peers=None):
     config = Config(name="n1", data="/data", socket="/run/x.sock", peers=())
     pacing = Backpressure(member.node, ("log",))
-    return Status(config, member.gossip, storage, "127.0.0.1:7960", BEGAN, pacing, guests)
+    return Status(config, member.gossip, storage, "127.0.0.1:7960", BEGAN, pacing, npm_peers)
 
 
 def problems_text(member, now=LATER):
@@ -252,10 +252,10 @@ def test_the_problem_of_many_sources_depends_on_who_writes(member):
 def test_npm_peers_are_listed_after_the_nodes_and_not_counted(member):
     bridge = Bridge(member.node, "default")
     talk = NpmConversation(bridge, BEGAN)
-    guests = NpmPeers([NpmPeer("127.0.0.1:7001", NpmConversation(bridge, BEGAN), dialled=True)])
+    npm_peers = NpmPeers([NpmPeer("127.0.0.1:7001", NpmConversation(bridge, BEGAN), dialled=True)])
     talk.feed(b'{"id":"N1","clock":{}}\n[["",1],1700000000000,"N1"]\n', BEGAN)
-    guests.come(NpmPeer("127.0.0.1:5000", talk), BEGAN)
-    report = status_of(member, guests=guests)
+    npm_peers.add(NpmPeer("127.0.0.1:5000", talk), BEGAN)
+    report = status_of(member, npm_peers=npm_peers)
     rows = report.peers(LATER)
     expected = [("n1", "self"), ("N1", "npm"), ("", "npm-down")]
     assert [(row["name"], row["state"]) for row in rows] == expected
@@ -263,14 +263,14 @@ def test_npm_peers_are_listed_after_the_nodes_and_not_counted(member):
     facts = report.facts(LATER)
     assert (facts["peers_up"], facts["peers_configured"]) == (0, 0)
     assert {found["code"] for found in facts["diagnoses"]} == {"npm", "npm-left-out"}
-    guests.go(guests.here[0], "the connection was closed", LATER, our_doing=False)
-    assert [row["state"] for row in guests.rows(LATER)] == ["npm-down", "npm-gone"]
+    npm_peers.remove(npm_peers.connected[0], "the connection was closed", LATER, by_error=False)
+    assert [row["state"] for row in npm_peers.rows(LATER)] == ["npm-down", "npm-gone"]
     later = Instant(LATER.mono_s + GONE_REPORTED_S, LATER.wall_ms)
-    assert [row["state"] for row in guests.rows(later)] == ["npm-down"]
+    assert [row["state"] for row in npm_peers.rows(later)] == ["npm-down"]
     again = NpmConversation(bridge, LATER)
-    guests.come(NpmPeer("127.0.0.1:5001", again), LATER)
+    npm_peers.add(NpmPeer("127.0.0.1:5001", again), LATER)
     again.feed(b'{"id":"N1","clock":{}}\n', LATER)
-    assert [row["state"] for row in guests.rows(LATER)] == ["npm", "npm-down"], "it is back"
+    assert [row["state"] for row in npm_peers.rows(LATER)] == ["npm", "npm-down"], "it is back"
 
 
 def test_a_disk_that_fails_is_a_problem_with_a_hint(member):

@@ -17,7 +17,7 @@ from scuttled.npm import session, translation
 from scuttled.npm.bridge import NO_MEMORY, Bridge, BridgeTarget, PeerMemory
 from scuttled.npm.server import NpmServer
 from scuttled.npm.session import CAUSES_MAX, NpmConversation
-from scuttled.npm.translation import LeftOut, LineDecoder, ticks_of
+from scuttled.npm.translation import LineDecoder, SkippedLine, to_ticks
 from scuttled.replica import sources
 from scuttled.transport import streams
 
@@ -28,7 +28,7 @@ def feed(data, size):
     lines = LineDecoder()
     pieces = (data[start : start + size] for start in range(0, len(data), size))
     found = [each for piece in pieces for each in lines.feed(piece)]
-    assert len(lines._rest) <= translation.LINE_BYTES_MAX
+    assert len(lines._buffer) <= translation.LINE_BYTES_MAX
     return found
 
 
@@ -40,10 +40,10 @@ def test_lines_arrive_in_pieces_and_too_long_or_deep_ones_are_skipped():
     assert translation.write_line(sent[1]) == '{"id":"ü"}\n'.encode(), "as JSON.stringify does"
     long = b'"' + b"x" * (2 << 20) + b'"\n"SYNC"\n'
     for size in (1 << 20, 3 << 20, 700_000):
-        assert feed(long, size) == [LeftOut("a line of more than 1048576 bytes"), "SYNC"]
+        assert feed(long, size) == [SkippedLine("a line of more than 1048576 bytes"), "SYNC"]
     deep = b"[" * 100_000  # Python 3.13 reads some thousand
     closed = deep + b"]" * 100_000
-    assert feed(closed + b"\n7\n", 1 << 20) == [LeftOut("a line that is nested too deep"), 7]
+    assert feed(closed + b"\n7\n", 1 << 20) == [SkippedLine("a line that is nested too deep"), 7]
     with pytest.raises(RemoteProtocolError, match="nested too deep"):
         feed(deep + b"\n", 1 << 20)
 
@@ -78,8 +78,8 @@ def test_odd_names_and_times_are_accepted_or_left_out():
 
 
 def test_signed_changes_with_another_name_than_text_and_odd_times_are_left_out():
-    assert [ticks_of(time) for time in (10**400, -(10**400), float("nan"))] == [None] * 3
-    assert ticks_of(WALL) == WALL * 4096
+    assert [to_ticks(time) for time in (10**400, -(10**400), float("nan"))] == [None] * 3
+    assert to_ticks(WALL) == WALL * 4096
     node = a_node()
     talk = peer(node, "P", [[5, "v"], WALL, "P", "signature"], [["k", "v"], WALL + 1, "P", "s"])
     assert (talk.left_out.total(), values(default(node))) == (1, {"k": "v"})
@@ -93,7 +93,7 @@ def test_a_bounded_number_of_sources_and_causes_is_remembered(monkeypatch):
     claims = {f"source{n}": WALL for n in range(100)}
     talk = peer(a_node(), "A", *[[["k", n], WALL, f"source{n}"] for n in range(50)], **claims)
     say(talk, [["k", 0], WALL + 1, "source0"], [["new", 1], WALL, "another"])
-    assert len(talk._heard) == 50
+    assert len(talk._received) == 50
     assert values(default(talk.bridge.node))["new"] == "1"
     count = 3 * CAUSES_MAX
     odd = [[[f"no name {n}", ["k", 1]], WALL + n, "A"] for n in range(count)]
@@ -235,7 +235,7 @@ async def test_connections_to_npm_peers_use_tcp_keepalive_and_are_limited(monkey
         nursery.start_soon(door.serve, Bridge(door.node, "default"), server)
         await client.send_all(json.dumps(header("N1")).encode() + b"\n")
         assert (await client.receive_some()).startswith(b'{"id":')
-        assert [each.talk.peer for each in door.peers.here] == ["N1"]
+        assert [each.conversation.peer for each in door.peers.connected] == ["N1"]
         assert server.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
         options = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
         for option, expected in options.items():
@@ -246,4 +246,4 @@ async def test_connections_to_npm_peers_use_tcp_keepalive_and_are_limited(monkey
         async with other:
             assert await other.receive_some() == b"", "one too many"
         await client.aclose()
-    assert not door.peers.here
+    assert not door.peers.connected

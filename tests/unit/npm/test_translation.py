@@ -7,7 +7,7 @@ from support.scenes import WALL, a_node, default
 
 from scuttled.npm import translation
 from scuttled.npm.bridge import Bridge
-from scuttled.npm.translation import INHERITED, INTERNAL, NESTING_MAX, name_of, nesting
+from scuttled.npm.translation import INHERITED, INTERNAL, NESTING_MAX, nesting, property_name
 from scuttled.replica.change import JSON, TEXT
 
 
@@ -79,9 +79,9 @@ def test_values_that_javascript_cannot_read_are_not_sent():
 
 def test_numbers_as_names_are_written_like_in_javascript():
     numbers = {5: "5", -3: "-3", 1.5: "1.5", True: "true", 10**20: "1" + "0" * 20, 2.0: "2"}
-    assert [name_of(number) for number in numbers] == list(numbers.values())
-    assert name_of(False) == "false"
-    assert all(name_of(value) == value for value in (1e-7, 10**21, None, [1]))
+    assert [property_name(number) for number in numbers] == list(numbers.values())
+    assert property_name(False) == "false"
+    assert all(property_name(value) == value for value in (1e-7, 10**21, None, [1]))
 
 
 # --- removals of append-only ---------------------------------------------------------------------
@@ -128,11 +128,11 @@ def test_an_entry_that_was_sent_under_an_alias_is_not_removed():
 
 
 def test_a_bounded_number_of_updates_is_remembered_for_a_connection(monkeypatch):
-    monkeypatch.setattr(translation, "SHARED_MAX", 3)
-    shared = translation.Shared()
+    monkeypatch.setattr(translation, "RECENT_MAX", 3)
+    shared = translation.RecentUpdates()
     for ticks in range(1, 6):
         shared.add("P", ticks, b"slot", "")
-        shared.note_removed(b"%d" % ticks)
+        shared.mark_removed(b"%d" % ticks)
     recent = [False, False, True, True, True]
     assert [shared.has("P", ticks, b"slot", "") for ticks in range(1, 6)] == recent
     assert [not shared.may_have("P", ticks) for ticks in range(1, 6)] == recent
