@@ -1,9 +1,9 @@
 """One daemon: starts its parts, runs them, and stops them.
 
 Order of starting: state directory (locked), gossip listener, node, control socket, READY. Order of
-stopping: STOPPING, links say goodbye, callers get a grace period, storage closes last. Stopping is
-safe at any point: what was acknowledged is on disk, and the next handshake finds out what is
-missing.
+stopping: STOPPING, peers are notified, callers get a grace period, storage closes last. Stopping is
+safe at any point: acknowledged writes are on disk, and the next handshake finds the updates that a
+peer has missed.
 """
 
 import logging
@@ -31,9 +31,9 @@ from scuttled.version import __version__
 
 logger = logging.getLogger(__name__)
 
-STOPPED_S = 0.5  # for peers to acknowledge the row that says that this node stops on purpose
-INVITED_MS = 3_600_000  # lifetime of the invitation that a lone daemon prints when it starts
-GRACE_S = 2.0  # for callers and links to finish when the daemon stops
+STOP_ACK_S = 0.5  # time for peers to acknowledge that this node stops on purpose
+INVITATION_MS = 3_600_000  # lifetime of the invitation that a lone daemon prints when it starts
+GRACE_S = 2.0  # time for callers and links to finish when the daemon stops
 
 
 def serve(
@@ -84,54 +84,57 @@ class Daemon:
         self.loaded = loaded
         self.config = loaded.config
         self.parts: Parts | None = None  # None until start-up is complete
-        self._say = say  # prints start-up lines for people
-        self._read = read
+        self._say = say
+        self._read_config = read
         self._invitation = invitation
         self._is_watched = is_watched
-        self._began = self.environment.now()
+        self._started = self.environment.now()
         self._signals = Signals()
-        self._coming_up = trio.CancelScope()
+        self._startup_scope = trio.CancelScope()  # cancelled by a stop before the daemon serves
         self._stop = trio.Event()
         # SIGHUP arrived during start-up. The reload runs once the daemon serves.
         self._is_reload_due = False
         self._nursery: trio.Nursery | None = None  # runs all tasks once the daemon serves
 
     async def run(self) -> None:
-        """Serve until SIGTERM, SIGINT or `leave`. Raises ScuttledError if the daemon can't start or
-        go on.
+        """Serve until SIGTERM, SIGINT or `leave`.
 
         Signals are handled from before the state is opened until everything is closed. So a stop at
         any moment leaves nothing behind, even one that follows READY at once.
+
+        Raises ScuttledError if the daemon can't start or continue.
         """
         with self.environment.signals() as self._signals:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, nursery)
-                with self._coming_up:
+                with self._startup_scope:
                     try:
-                        await self._live()
+                        await self._start_and_serve()
                     except StopAsked:
                         logger.info("stopped by a signal while loading")
                 nursery.cancel_scope.cancel()
 
     async def _handle_signals(self, nursery: trio.Nursery) -> None:
-        """Handle signals for ever. Raises KeyboardInterrupt at a second SIGINT, which skips the
-        grace period of the first."""
+        """Handle signals until cancelled.
+
+        A second SIGINT raises KeyboardInterrupt, which skips the grace period.
+        """
         while True:
             number = await self._signals.next()
             name = signal.Signals(number).name
             if number == signal.SIGHUP:
-                # Not in this task, which has to handle SIGTERM while a file can't be read.
+                # Reading a file may hang, and this task must still handle SIGTERM then.
                 nursery.start_soon(self._reload)
             elif not self._stop.is_set():
                 logger.info("stopping on %s", name)
                 self._stop.set()
                 if self._nursery is None:
-                    self._coming_up.cancel()
+                    self._startup_scope.cancel()
             elif number == signal.SIGINT:
                 raise KeyboardInterrupt
 
     async def _reload(self) -> None:
-        """Read the configuration again, at SIGHUP. systemd is notified of the begin and of the end.
+        """Reload the configuration on SIGHUP, and notify systemd before and after.
 
         Loading a large state takes minutes. A SIGHUP during that time is remembered and handled
         once the daemon serves, since the configuration was read before the load.
@@ -142,15 +145,16 @@ class Daemon:
         if self.parts is None or self._nursery is None:
             self._is_reload_due = True
             return
-        environ = self.environment.environ
-        systemd.notify(systemd.reloading(), environ)
+        systemd.notify(systemd.reloading(), self.environment.environ)
         await self.parts.reload.reload_and_log()
-        systemd.notify(f"READY=1\nSTATUS={self.parts.status.status_line()}", environ)
+        self._notify_ready(self.parts)
 
-    async def _live(self) -> None:
+    async def _start_and_serve(self) -> None:
         """Start all parts, serve until asked to stop, and close the state."""
         systemd.note_leaving(self.environment.environ, leaves=False)
-        parts = Parts(self.loaded, self.environment, self._signals, self._began, self._read)
+        parts = Parts(
+            self.loaded, self.environment, self._signals, self._started, self._read_config
+        )
         parts.check()
         state = State(self.config, self.environment)
         try:
@@ -170,7 +174,7 @@ class Daemon:
             self._nursery = nursery
             for task in parts.tasks:
                 nursery.start_soon(task)
-            # Connections run in the outer nursery. They go on after the listeners are closed.
+            # Connections run in the outer nursery. They continue after the listeners are closed.
             async with trio.open_nursery() as listening:
                 accept = partial(trio.serve_listeners, handler_nursery=nursery)
                 for serve, listeners in parts.services:
@@ -178,13 +182,15 @@ class Daemon:
                 # Rules are `scuttled` commands. They end first, while the control socket still
                 # answers them.
                 listening.start_soon(parts.rule_runner.keep_running)
-                parts.peering.begin(self.config.peers)
+                parts.peering.start(self.config.peers)
                 if self._invitation:
                     try:
                         parts.peering.accept(self._invitation)
-                    except Refused as error:  # its state belongs to another cluster: serve that
+                    except Refused as error:  # the node is in another cluster, and stays there
                         logger.warning("not joined: %s (hint: %s)", error.message, error.hint)
-                await self._report_up(parts)
+                self._print_summary(parts)
+                await self._print_join_command(parts)
+                self._notify_ready(parts)
                 if self._is_reload_due:
                     await self._reload()
                 self.environment.settled()
@@ -195,8 +201,11 @@ class Daemon:
                 await self._shut_down(parts)
             nursery.cancel_scope.cancel()
 
-    async def _report_up(self, parts: Parts) -> None:
-        """Print the start-up lines and notify systemd that the daemon is ready."""
+    def _notify_ready(self, parts: Parts) -> None:
+        systemd.notify(f"READY=1\nSTATUS={parts.status.status_line()}", self.environment.environ)
+
+    def _print_summary(self, parts: Parts) -> None:
+        """Print which node this is, where it keeps its state, and where it listens."""
         config = self.config
         state = "in memory only" if config.memory else str(config.data)
         self._say(f"scuttled {__version__}  node {config.name} ({parts.node.author.node_id.hex()})")
@@ -206,14 +215,11 @@ class Daemon:
         self._say(f"gossip   {parts.listen}  peers {' '.join(config.peers) or 'none'}")
         for url in parts.urls:
             self._say(f"http     {url}")
-        for text in config.npm:
-            self._say(f"npm      {text}")
-        await self._print_join_command(parts)
-        systemd.notify(f"READY=1\nSTATUS={parts.status.status_line()}", self.environment.environ)
+        for bridge in config.npm:
+            self._say(f"npm      {bridge}")
 
     async def _print_join_command(self, parts: Parts) -> None:
-        """Print the exact command that adds another machine, as long as the cluster has only this
-        node."""
+        """Print the command that adds another machine, if the cluster has only this node."""
         trust = parts.node.trust
         is_alone = (
             trust is not None and trust.is_standalone and not len(parts.gossip.dialer.targets)
@@ -229,14 +235,14 @@ class Daemon:
             self._say("         to add another machine: scuttled invite")
             return
         try:
-            given = await finish(parts.peering.invite(1, INVITED_MS, self.environment.now()))
+            answer = await finish(parts.peering.invite(1, INVITATION_MS, self.environment.now()))
         except ScuttledError as error:
             self._say(f"         no other machine can join: {error.message}")
             if error.hint:
                 self._say(f"         hint: {error.hint}")
             return
         self._say("         to add another machine, run this on it within 1h:")
-        self._say(f"scuttled serve --listen 0.0.0.0 --join {given['line']}")
+        self._say(f"scuttled serve --listen 0.0.0.0 --join {answer['line']}")
 
     async def _shut_down(self, parts: Parts) -> None:
         """Answer open requests, save all updates, and inform peers that this stop is no failure."""
@@ -247,17 +253,15 @@ class Daemon:
                 nursery.start_soon(parts.control.finish)
                 if not node.durability.failing:
                     node.stop(self.environment.now().wall_ms)
-                    with trio.move_on_after(STOPPED_S):
+                    with trio.move_on_after(STOP_ACK_S):
                         while not node.peers_have_all_of(MEMBERS):
                             await progress.wait()
                 while not node.durability.is_saved() and not node.durability.failing:
                     await progress.wait()
                 await parts.gossip.leave(f"{self.config.name} stops")
 
-    # --- called by operations of the control protocol ---
-
     def _leave(self) -> int:
-        """Begin to stop. Return the number of linked peers, which are notified."""
+        """Begin to stop, for the operation `leave`. Return how many peers are notified."""
         assert self.parts is not None
         systemd.note_leaving(self.environment.environ, leaves=True)
         self._stop.set()

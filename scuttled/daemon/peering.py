@@ -1,8 +1,8 @@
 """Peers that are added and removed while the daemon runs: `join`, `part` and `invite`.
 
 The daemon dials the peers of three lists: those of the configuration, saved ones (a file in the
-state directory, replaced as a whole), and those that were joined until the daemon stops. The saved
-file is checked like any input: a line that is no valid address is logged and skipped.
+state directory, replaced as a whole), and joined ones, which last until the daemon stops. The saved
+file is checked like any input: a line that is not a valid address is logged and skipped.
 """
 
 import logging
@@ -50,28 +50,28 @@ from scuttled.units import format_names
 
 logger = logging.getLogger(__name__)
 
-Setting = tuple[str, str, str]  # key, value as TOML, origin
+SettingRow = tuple[str, str, str]  # key, value as TOML, origin
 
 
 class Peering:
     """The targets that this node dials, and where each comes from."""
 
     def __init__(self, dialer: Dialer, files: SmallFiles | None, name: str) -> None:
-        """`files` has the file of saved peers; None: this daemon keeps nothing on disk. `name` is
-        the name of this node."""
+        """`files` writes the file of saved peers, and is None with `--memory`. `name` is the name
+        of this node.
+        """
         self.dialer = dialer
         self._files = files
-        # The valid addresses in that file, and why it can't be read, if that is so.
+        # The valid addresses in the file of saved peers, and the error if it could not be read.
         self._saved: list[str] = []
-        self._unreadable: StorageError | None = None
+        self._read_error: StorageError | None = None
         self._node = dialer.node
         self._name = name
-        # Targets by the first address of the invitation that they were joined by; at most
-        # TARGETS_MAX.
-        self._joining: dict[str, Target] = {}
-        dialer.on_joined = self._joined
+        # Targets that come from an invitation, by its first address; at most TARGETS_MAX.
+        self._invited_targets: dict[str, Target] = {}
+        dialer.on_joined = self._on_joined
 
-    def begin(self, configured: Iterable[str]) -> None:
+    def start(self, configured: Iterable[str]) -> None:
         """Dial the configured peers and the saved ones."""
         self._dial(configured, CONFIGURED)
         if self._files is None:
@@ -80,7 +80,7 @@ class Peering:
             lines = read_peers(self._files.directory.path)
         except StorageError as error:  # the daemon can start without them
             logger.warning("%s: saved peers are not dialled", error.message)
-            self._unreadable = error
+            self._read_error = error
             return
         for line in lines:
             try:
@@ -160,7 +160,7 @@ class Peering:
         if invitation.key == trust.key:
             raise UsageError("this node issued that invitation: use it on another machine")
         if not merge:
-            self._check_is_no_merger(invitation)
+            self._check_not_merging(invitation)
         known = next(filter(None, map(targets.find, invitation.addresses)), None)
         if known is None and len(targets) >= TARGETS_MAX:
             raise UsageError(f"too many peers: can't add 1 (at most {TARGETS_MAX})")
@@ -170,12 +170,12 @@ class Peering:
             return {"added": [], "known": [known.text]}
         target = self.dialer.add(invitation.addresses[0], INVITED)
         target.invite(invitation)
-        if len(self._joining) >= TARGETS_MAX:
-            self._joining.clear()
-        self._joining[target.text] = target
+        if len(self._invited_targets) >= TARGETS_MAX:
+            self._invited_targets.clear()
+        self._invited_targets[target.text] = target
         return {"added": [target.text], "known": []}
 
-    def _check_is_no_merger(self, invitation: Invitation) -> None:
+    def _check_not_merging(self, invitation: Invitation) -> None:
         """Raise Refused if the invitation would merge two clusters: a node that joins brings its
         cluster along."""
         members = self._node.members
@@ -193,11 +193,11 @@ class Peering:
                 "it with a new state directory (--data)",
             )
 
-    def _joined(self, target: Target, peer: Peer) -> None:
+    def _on_joined(self, target: Target, peer: Peer) -> None:
         """Save the address of the node that accepted our invitation, so that it is dialled again
         after a restart."""
         logger.info("joined the cluster of %s, at %s", peer.name, peer.address)
-        if target.origin not in (INVITED, JOINED):  # JOINED: tried without the invitation before
+        if target.origin not in (INVITED, JOINED):  # JOINED: dialled earlier without an invitation
             return
         target.origin = SAVED
         if self._files is None:
@@ -214,23 +214,27 @@ class Peering:
         else:
             saving.add_done_callback(lambda done: warn(done.exception()))
 
-    def _save(self, new: Iterable[str] = (), gone: Iterable[str] = ()) -> Future[None]:
+    def _save(self, added: Iterable[str] = (), removed: Iterable[str] = ()) -> Future[None]:
         """Add and remove saved peers. Raises Refused, StorageError, UsageError."""
         if self._files is None:
             raise Refused("can't save peers: this daemon keeps nothing on disk (--memory)")
-        if self._unreadable is not None:  # the file may contain more
-            raise self._unreadable
-        new = [text for text in dict.fromkeys(new) if text not in self._saved]
-        gone = list(gone)
-        if (count := len(self._saved) + len(new)) > TARGETS_MAX:
+        if self._read_error is not None:  # writing the file would drop the peers that it has
+            raise self._read_error
+        added = [text for text in dict.fromkeys(added) if text not in self._saved]
+        removed = list(removed)
+        if (count := len(self._saved) + len(added)) > TARGETS_MAX:
             raise UsageError(f"too many peers to save: {count} (at most {TARGETS_MAX})")
 
-        def change(new: list[str], gone: list[str]) -> None:
-            self._saved = [*(text for text in self._saved if text not in gone), *new]
+        def change(add: list[str], remove: list[str]) -> None:
+            self._saved = [*(text for text in self._saved if text not in remove), *add]
 
-        change(new, gone)
+        def undo_on_error(done: Future[None]) -> None:
+            if done.exception():
+                change(add=removed, remove=added)
+
+        change(add=added, remove=removed)
         saving = self._files.save(PEERS, lambda: "".join(f"{t}\n" for t in sorted(self._saved)))
-        saving.add_done_callback(lambda done: change(gone, new) if done.exception() else None)
+        saving.add_done_callback(undo_on_error)
         return saving
 
     def part(self, addresses: list[str]) -> Steps[dict[str, Any]]:
@@ -241,9 +245,9 @@ class Peering:
         """
         for text in addresses:
             self._check_known(text)
-        wanted = {normal(text) for text in addresses}
-        if gone := [text for text in self._saved if normal(text) in wanted]:
-            yield (saving := self._save(gone=gone))
+        parting = {normal(text) for text in addresses}
+        if saved := [text for text in self._saved if normal(text) in parting]:
+            yield (saving := self._save(removed=saved))
             saving.result()
         configured = []
         for text in addresses:
@@ -254,11 +258,11 @@ class Peering:
 
     def _check_known(self, text: str) -> None:
         """Raise Refused if `text` is neither dialled nor saved."""
-        wanted = normal(text)
-        if self.dialer.targets.find(text) is not None or wanted in map(normal, self._saved):
+        address = normal(text)
+        if self.dialer.targets.find(text) is not None or address in map(normal, self._saved):
             return
         for target in self.dialer.targets:
-            if wanted in target.peers:
+            if address in target.peers:
                 raise Refused(
                     f"{text} is one of the addresses of {target.text}",
                     hint=f"scuttled part {quote(target.text)}",
@@ -311,43 +315,48 @@ class Peering:
     def addresses(self) -> list[str]:
         """Return the addresses at which this node can be dialled, the best first."""
         host, port = parse_address(self._listen)
-        found = self._node.addresses.offered()
-        if host in ("0.0.0.0", "::"):  # noqa: S104  (it is where we listen)
-            own = self.dialer.environment.own_addresses()
-            found += [str(Address(h, port)) for h in own if host == "::" or ":" not in h]
+        candidates = self._node.addresses.offered()
+        if host in ("0.0.0.0", "::"):  # noqa: S104  (compared, not bound)
+            hosts = self.dialer.environment.own_addresses()
+            candidates += [str(Address(h, port)) for h in hosts if host == "::" or ":" not in h]
         else:
-            found.append(self._listen)
-        return list(dict.fromkeys(found))[:ADDRESSES_MAX]
+            candidates.append(self._listen)
+        return list(dict.fromkeys(candidates))[:ADDRESSES_MAX]
 
-    # --- progress ---
+    # --- the outcome of `join` ---
 
     def decided(self, addresses: list[str]) -> bool:
-        """True once each peer is linked, or can't be without a change by an operator.
+        """True once each peer is linked, or can't be linked until an operator changes something.
 
         A peer that is down may be starting at this moment, so it is undecided. A name that can't be
         resolved counts as decided.
         """
-        return all(self._is_decided(self._target(text)) for text in addresses)
+        return all(self._is_decided(self._find_target(text)) for text in addresses)
 
-    def _target(self, text: str) -> Target | None:
-        """Return the target of an address. A target that was joined by an invitation is then known
-        by another address than the first."""
-        return self.dialer.targets.find(text) or self._joining.get(text)
+    def _find_target(self, text: str) -> Target | None:
+        """Return the target of an address.
+
+        The target of an invitation is renamed to the address that answered, so the dialer may no
+        longer know it by the first one.
+        """
+        return self.dialer.targets.find(text) or self._invited_targets.get(text)
 
     def _is_decided(self, target: Target | None) -> bool:
-        if target is None or not target.peers:
-            return target is None or target.unresolved.state != "connecting"
+        if target is None:
+            return True
+        if not target.peers:
+            return target.unresolved.state != "connecting"
         shown = self.dialer.targets.shown(target)
-        return all(self._state(peer) in ("up", "self", "refused", FULL) for peer in shown)
+        return all(self._peer_state(peer) in ("up", "self", "refused", FULL) for peer in shown)
 
-    def _state(self, peer: Peer) -> str:
+    def _peer_state(self, peer: Peer) -> str:
         return "up" if self.dialer.targets.is_linked(peer) else peer.state
 
     def verdicts(self, addresses: list[str]) -> list[dict[str, Any]]:
         """Return the rows of `join`: each peer of `addresses`, with its state."""
         rows = []
         for text in addresses:
-            target = self._target(text)
+            target = self._find_target(text)
             if target is None:
                 continue
             peers = self.dialer.targets.shown(target)
@@ -356,7 +365,7 @@ class Peering:
                 rows.append({
                     "address": text,
                     "peer": peer.label or peer.address,
-                    "state": self._state(peer),
+                    "state": self._peer_state(peer),
                     "name": peer.name,
                     "reason": peer.reason,
                     "hint": peer.hint,
@@ -365,20 +374,19 @@ class Peering:
                 })  # fmt: skip
         return rows
 
-    def settings(self, rows: list[Setting]) -> list[Setting]:
-        """Return `rows`, with rows for peers that are dialled although the configuration does not
-        name them."""
-        more = []
-        if self._unreadable is not None:
-            more.append(("cluster.peers saved", toml([]), self._unreadable.message))
+    def settings(self, rows: list[SettingRow]) -> list[SettingRow]:
+        """Return `rows`, with the saved and joined peers inserted after the configured ones."""
+        extra = []
+        if self._read_error is not None:
+            extra.append(("cluster.peers saved", toml([]), self._read_error.message))
         if self._saved and self._files is not None:
             origin = f"{self._files.directory.path / PEERS} (join --save)"
-            more.append(("cluster.peers saved", toml(self._saved), origin))
-        kept = set(map(normal, self._saved))
+            extra.append(("cluster.peers saved", toml(self._saved), origin))
+        saved = set(map(normal, self._saved))
         targets = self.dialer.targets
-        by_hand = [t.text for t in targets if t.origin in (JOINED, SAVED)]
-        joined = [text for text in by_hand if normal(text) not in kept]
+        added_at_run_time = [t.text for t in targets if t.origin in (JOINED, SAVED)]
+        joined = [text for text in added_at_run_time if normal(text) not in saved]
         if joined:
-            more.append(("cluster.peers joined", toml(joined), "join, until the daemon stops"))
-        at = 1 + max((n for n, row in enumerate(rows) if row[0] == "cluster.peers"), default=-1)
-        return [*rows[:at], *more, *rows[at:]]
+            extra.append(("cluster.peers joined", toml(joined), "join, until the daemon stops"))
+        index = 1 + max((n for n, row in enumerate(rows) if row[0] == "cluster.peers"), default=-1)
+        return [*rows[:index], *extra, *rows[index:]]

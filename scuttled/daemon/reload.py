@@ -25,7 +25,7 @@ from scuttled.transport.streams import uid_of
 
 logger = logging.getLogger(__name__)
 
-READ_S = 10.0  # time for a disk to answer; until then the daemon can't stop
+READ_TIMEOUT_S = 10.0  # for reading all files; the daemon can't stop meanwhile
 SET_AT_RUN_TIME = "scuttled logs --set-level, until a reload or a restart"
 
 # The fields of Config that a reload applies. The others need a restart.
@@ -35,7 +35,7 @@ APPLIED = frozenset({
     *("render", "on", "http_write", "http_hosts", "http_token", "log_level", "log_format"),
 })  # fmt: skip
 
-Prepare = Callable[[Config], Callable[[], None]]
+Preparer = Callable[[Config], Callable[[], None]]
 Prepared = tuple[Loaded, list[Callable[[], None]]]
 Report = Callable[[str, list[dict[str, Any]]], None]
 
@@ -63,14 +63,17 @@ class Change(NamedTuple):
 
 
 def check_names(loaded: Loaded) -> None:
-    """Check the names of data types and users, which are known only on the machine of the daemon.
-    Raises ConfigError."""
+    """Check the names of data types and users. Raises ConfigError.
+
+    They are known only on the daemon's machine, so loading the configuration can't check them.
+    """
     config = loaded.config
     try:
         field = "enforce"
         check_enforced(config.enforce)
         field = "read_only"
-        list(map(uid_of, config.read_only))
+        for user in config.read_only:
+            uid_of(user)
     except ConfigError as error:
         where = place_of(loaded.origins[field])
         raise ConfigError(f"{where}: {error.message}", hint=error.hint) from None
@@ -86,10 +89,11 @@ class Reload:
         report: Report,
         environment: Environment,
     ) -> None:
-        """Take the configuration in force.
+        """Start with the configuration `loaded`.
 
-        `read` loads the configuration again from where it came; None if there is no such place. It
-        runs in a thread, since a file may be on a disk that does not answer.
+        `read` loads the configuration again, or is None if it has no source. It runs in a thread,
+        since a file may be on a disk that hangs.
+
         `report` receives the reason why the latest reload failed ("" if it succeeded), and the rows
         of changes that wait for a restart.
         """
@@ -97,14 +101,14 @@ class Reload:
         self.waiting: list[Change] = []  # changes that need a restart
         self._read = read
         self._report = report
-        self._beside = environment.beside
+        self._environment = environment
         path = loaded.path or ""
-        self._is_pipe = os.path.exists(path) and not os.path.isfile(path)  # reading empties it
+        self._is_pipe = os.path.exists(path) and not os.path.isfile(path)  # can be read only once
         # One at a time, so that the last reload applies the latest content.
         self._reading = trio.CapacityLimiter(1)
-        self._steps: list[Prepare] = []
+        self._preparers: list[Preparer] = []
 
-    def add(self, prepare: Prepare) -> None:
+    def register(self, prepare: Preparer) -> None:
         """Call `prepare` at every reload.
 
         It runs in a thread. It reads and checks the files that the configuration names, may raise
@@ -112,7 +116,7 @@ class Reload:
         configuration, which is called once everything is valid and must not raise. `loaded` is the
         old one until then.
         """
-        self._steps.append(prepare)
+        self._preparers.append(prepare)
 
     def _read_files(self) -> Steps[Prepared]:
         """Read and check everything that the configuration consists of. Raises ScuttledError."""
@@ -120,16 +124,17 @@ class Reload:
 
         def prepare() -> Prepared:
             assert self._read is not None
-            found = self._read()
-            check_names(found)
-            return found, [step(found.config) for step in self._steps]
+            loaded = self._read()
+            check_names(loaded)
+            return loaded, [preparer(loaded.config) for preparer in self._preparers]
 
         async def read() -> None:
             try:
-                with trio.fail_after(READ_S):
-                    reading.set_result(await self._beside(prepare, limiter=self._reading))
+                with trio.fail_after(READ_TIMEOUT_S):
+                    prepared = await self._environment.beside(prepare, limiter=self._reading)
+                reading.set_result(prepared)
             except trio.TooSlowError:
-                message = f"timed out after {READ_S:.0f} s reading the configuration"
+                message = f"timed out after {READ_TIMEOUT_S:.0f} s reading the configuration"
                 reading.set_exception(ConfigError(message))
             except ScuttledError as error:
                 reading.set_exception(error)
@@ -143,27 +148,27 @@ class Reload:
         if self._read is None:
             return []
         try:
-            found, prepared = yield from self._read_files()
+            loaded, appliers = yield from self._read_files()
         except ScuttledError as error:
             self._report(error.message, [change.row() for change in self.waiting])
             raise
-        for apply in prepared:
+        for apply in appliers:
             apply()
-        changes = self._changes(found)
+        changes = self._changes(loaded)
         in_force: dict[str, Any] = {
             change.setting.field: change.new for change in changes if change.applied
         }
         # Settings that wait for a restart keep their old value and its origin.
         self.waiting = [change for change in changes if not change.applied]
-        kept = {c.setting.field: self.loaded.origins[c.setting.field] for c in self.waiting}
+        old_origins = {c.setting.field: self.loaded.origins[c.setting.field] for c in self.waiting}
         self.loaded = Loaded(
-            replace(self.loaded.config, **in_force), found.path, {**found.origins, **kept}
+            replace(self.loaded.config, **in_force), loaded.path, {**loaded.origins, **old_origins}
         )
         self._report("", [change.row() for change in self.waiting])
         return changes
 
     def rows(self) -> Steps[list[dict[str, Any]]]:
-        """Do the same, and return the rows of the answer to `reload`."""
+        """Reload, and return the rows of the answer to `reload`."""
         return [change.row() for change in (yield from self.reload())]
 
     def compare(self) -> Steps[dict[str, Any]]:
@@ -174,12 +179,12 @@ class Reload:
         if self._read is None or self._is_pipe:
             return answer
         try:
-            found, _ = yield from self._read_files()
+            loaded, _ = yield from self._read_files()
         except ScuttledError as error:
             return {**answer, "refused": error.message}
         rows = [
             {**change.row(), "result": f"needs {'reload' if change.applied else 'restart'}"}
-            for change in self._changes(found)
+            for change in self._changes(loaded)
         ]
         return {**answer, "changes": rows}
 
@@ -187,8 +192,7 @@ class Reload:
         return self.loaded.config.log_level
 
     def set_log_level(self, level: str) -> None:
-        """Set the log level until the next reload or restart, which applies the configured one
-        again."""
+        """Override the configured log level until the next reload or restart."""
         old = self.loaded.config
         change_logging(level, old.log_format)
         logger.info("log level: %s -> %s, until a reload or a restart", old.log_level, level)
@@ -196,7 +200,7 @@ class Reload:
         self.loaded = replace(self.loaded, config=replace(old, log_level=level), origins=origins)
 
     async def reload_and_log(self) -> None:
-        """Reload at a signal, and log the result, since there is no caller to receive it."""
+        """Reload on a signal, and log the result, since there is no caller to receive it."""
         try:
             changes = await finish(self.reload())
         except ScuttledError as error:
@@ -210,10 +214,10 @@ class Reload:
         if not changes:
             logger.info("reloaded: nothing has changed")
 
-    def _changes(self, found: Loaded) -> list[Change]:
-        """Return the settings of `found` that differ from those in force."""
+    def _changes(self, loaded: Loaded) -> list[Change]:
+        """Return the settings of `loaded` that differ from those in force."""
         old = self.loaded.config
-        new = found.config
+        new = loaded.config
         changes = (
             Change(setting, getattr(old, setting.field), getattr(new, setting.field))
             for setting in SETTINGS

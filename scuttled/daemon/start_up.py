@@ -1,8 +1,8 @@
 """Start-up of a daemon: from its configuration to parts that are ready to run.
 
 The order is: gossip listener (its port is part of the addresses that the node publishes), node with
-all data from disk, npm, HTTP, control socket. The caller closes what was opened, whichever
-exception is raised.
+all data from disk, npm, HTTP, control socket. The caller closes what was opened, also after
+an exception.
 """
 
 import logging
@@ -64,10 +64,10 @@ FILES_MAX = 64
 HTTP_FILES_MAX = 2 * HTTP_CONNECTIONS_MAX
 DESCRIPTORS_MAX = PEERS_MAX + LINKS_MAX + CALLERS_MAX + CONNECTIONS_MAX + HTTP_FILES_MAX + FILES_MAX
 LOAD_LOGGED_S = 1.0  # loads that take longer are logged with their duration
-LOAD_EXTENDS_S = 60  # by which each sign of progress extends systemd's start timeout
+LOAD_EXTENDS_S = 60  # each progress report extends systemd's start timeout by this much
 
 EXPIRE_MIN_S = 0.001  # minimum time between two checks for expired entries
-POLL_S = 5.0  # interval between checks for problems to log
+PROBLEM_POLL_S = 5.0  # interval between checks for problems to log
 # A problem is logged once it has lasted this long: after a start, links take a moment to come up.
 LOG_AFTER_S = 10.0
 # The code that finds these problems logs them at once and in more detail.
@@ -84,23 +84,26 @@ class Parts:
         loaded: Loaded,
         environment: Environment,
         signals: Signals,
-        began: Instant,
-        read: Callable[[], Loaded] | None,
+        started_at: Instant,
+        read_config: Callable[[], Loaded] | None,
     ) -> None:
-        """Take the configuration; open nothing. A stop requested through `signals` interrupts the
-        load. `read` loads the configuration again."""
+        """Store the arguments; nothing is opened yet.
+
+        A stop requested through `signals` interrupts the load. `read_config` loads the
+        configuration again at a reload.
+        """
         self._loaded = loaded
-        self._read = read
+        self._read_config = read_config
         self._config = loaded.config
         self._environment = environment
         self._signals = signals
-        self._began = began
+        self._started_at = started_at
 
     def check(self) -> None:
-        """Reject what can be rejected before anything is opened. Raises ConfigError."""
+        """Validate the configuration before anything is opened. Raises ConfigError."""
         config = self._config
-        given = self._environment.inherited.get(systemd.GOSSIP, [])
-        for listen in [*map(socket_address, given)] or [config.listen]:
+        inherited = self._environment.inherited.get(systemd.GOSSIP, [])
+        for listen in [*map(socket_address, inherited)] or [config.listen]:
             listening = replace(config, listen=listen)
             configuration.check_listen(listening, has_tls=self._environment.has_keys)
         for text in config.types:
@@ -111,7 +114,7 @@ class Parts:
         check_names(self._loaded)
         if config.http:
             read_rules(config, self._environment)
-        self._warn_of(self._environment.read_pki(config))
+        self._log_pki_warnings(self._environment.read_pki(config))
         allowed = self._environment.descriptors(DESCRIPTORS_MAX)
         if allowed < DESCRIPTORS_MAX:
             logger.warning(
@@ -122,9 +125,10 @@ class Parts:
                 DESCRIPTORS_MAX,
             )
 
-    def _warn_of(self, pki: Pki | None) -> None:
-        for message in pki.warnings(self._environment.now().wall_ms) if pki is not None else ():
-            logger.warning("%s", message)
+    def _log_pki_warnings(self, pki: Pki | None) -> None:
+        if pki is not None:
+            for message in pki.warnings(self._environment.now().wall_ms):
+                logger.warning("%s", message)
 
     async def open(self, state: State, stack: AsyncExitStack, leave: Callable[[], int]) -> None:
         """Create all parts; `stack` closes the listeners. Raises ScuttledError, StopAsked.
@@ -135,11 +139,11 @@ class Parts:
         environment = self._environment
 
         # Sockets that systemd opened take precedence over the configured ones. They are not closed
-        # here, since systemd goes on listening on them.
-        gossip_listeners = _adopted(environment.inherited.get(systemd.GOSSIP, []))
+        # here, since systemd keeps listening on them.
+        gossip_listeners = _as_listeners(environment.inherited.get(systemd.GOSSIP, []))
         if gossip_listeners:
-            named = " ".join(map(bound_address, gossip_listeners))
-            logger.info("gossip port from systemd: %s", named)
+            addresses = " ".join(map(bound_address, gossip_listeners))
+            logger.info("gossip port from systemd: %s", addresses)
         else:
             gossip_listeners = await environment.listen(config.listen)
             for listener in gossip_listeners:
@@ -147,17 +151,19 @@ class Parts:
         listening = tuple(map(bound_address, gossip_listeners))
         self.listen = listening[0]  # with its actual port
 
+        # Load the node. If its database is damaged, it starts empty and catches up from its peers.
         try:
             self.node = node = self._load_node(state, listening)
-        except Damaged as found:
-            state.replace_database(found)
+        except Damaged as damage:
+            state.replace_database(damage)
             self.node = node = self._load_node(state, listening)
-        state.keep(node)
+        state.attach(node)
         self.flusher = state.flusher  # None if the state is in memory only
         # Rung when the node's own rows in `_members` are due for an update.
-        self.maintenance = Wakeup()
-        node.maintenance.add(self.maintenance.ring)
+        self._maintenance_due = Wakeup()
+        node.maintenance.add(self._maintenance_due.ring)
 
+        # Create the parts around the node, and connect them to the control server and to reloads.
         self.gossip = gossip = Gossip(
             node,
             insecure=config.insecure,
@@ -169,12 +175,14 @@ class Parts:
         self.backpressure = backpressure = Backpressure(node, config.enforce)
         npm = NpmServer(node, insecure=config.insecure, rng=environment.rng)
         self.status = status = Status(
-            config, gossip, state.storage, self.listen, self._began, backpressure, npm.peers
+            config, gossip, state.storage, self.listen, self._started_at, backpressure, npm.peers
         )
         self.peering = peering = Peering(gossip.dialer, state.files, config.name)
-        self.reload = reload = Reload(self._loaded, self._read, status.reloaded, environment)
+        self.reload = reload = Reload(
+            self._loaded, self._read_config, status.record_reload, environment
+        )
         self.rule_runner = RuleRunner(config, environment)
-        status.also(self.rule_runner.problems)
+        status.add_problem_source(self.rule_runner.problems)
         interface = DaemonInterface(
             facts=status.facts,
             peers=status.peers,
@@ -195,8 +203,8 @@ class Parts:
         control = Control(node, interface, environment.now, backpressure, environment.turn)
         control.restrict(map(uid_of, config.read_only))
         self.control = control
-        reload.add(lambda new: partial(self._apply, new, list(map(uid_of, new.read_only))))
-        reload.add(partial(self._renew_certificates, state.credentials))
+        reload.register(self._prepare_settings)
+        reload.register(partial(self._prepare_certificates, state.credentials))
 
         # Functions that run until the daemon has stopped.
         self.tasks: list[Callable[[], Awaitable[object]]] = [
@@ -221,7 +229,7 @@ class Parts:
         ]
         self.urls = []  # at which HTTP is served
         if config.http:
-            try:  # what HTTP needs is only imported if it is configured
+            try:  # the optional dependencies are imported only if HTTP is configured
                 from scuttled.web.server import HttpServer
             except ImportError as error:
                 if (error.name or "").startswith("scuttled"):
@@ -232,11 +240,11 @@ class Parts:
                 self.urls.append(url)
                 self.services.append(service)
             self.tasks.append(http.keep_measuring)
-            reload.add(http.prepare_reload)
+            reload.register(http.prepare_reload)
         await npm.open(config.npm, config.npm_connect, stack)
         self.tasks += [partial(npm.keep_dialling, peer) for peer in npm.peers.dialled]
         self.services += [(partial(npm.serve, bridge), opened) for bridge, opened in npm.listeners]
-        control_listeners = _adopted(environment.inherited.get(systemd.CONTROL, []))
+        control_listeners = _as_listeners(environment.inherited.get(systemd.CONTROL, []))
         if not control_listeners:
             opening = environment.open_control(
                 config.socket, config.socket_mode, config.socket_group
@@ -244,24 +252,31 @@ class Parts:
             control_listeners = [await stack.enter_async_context(opening)]
         self.services.append((control.serve, control_listeners[:1]))
 
-    def _apply(self, new: Config, read_only: list[int]) -> None:
-        """Apply the settings that a reload can change. `read_only` has the ids of those users."""
-        old = self.reload.loaded.config
-        if new.peers != old.peers:
-            self.peering.configure(new.peers)
-        self.gossip.neighbours.want(new.links)
-        self.node.reconfigure(self.node.settings._replace(**_limits(new)))
-        self.backpressure.enforce(new.enforce)
-        self.control.restrict(read_only)
-        self.rule_runner.follow(new.render, new.on)
-        if (new.log_level, new.log_format) != (old.log_level, old.log_format):
-            change_logging(new.log_level, new.log_format)
+    def _prepare_settings(self, new: Config) -> Callable[[], None]:
+        """Look up users for a reload. Return a function that applies the new settings."""
+        read_only = list(map(uid_of, new.read_only))
 
-    def _renew_certificates(
+        def apply() -> None:
+            old = self.reload.loaded.config
+            if new.peers != old.peers:
+                self.peering.configure(new.peers)
+            self.gossip.neighbours.want(new.links)
+            self.node.reconfigure(self.node.settings._replace(**_reloadable_settings(new)))
+            self.backpressure.enforce(new.enforce)
+            self.control.restrict(read_only)
+            self.rule_runner.configure(new.render, new.on)
+            if (new.log_level, new.log_format) != (old.log_level, old.log_format):
+                change_logging(new.log_level, new.log_format)
+
+        return apply
+
+    def _prepare_certificates(
         self, credentials: Credentials | None, config: Config
     ) -> Callable[[], None]:
-        """Read certificates again at a reload. The function returned puts them into force for new
-        handshakes. Raises ConfigError."""
+        """Read certificates for a reload. Return a function that makes new handshakes use them.
+
+        Raises ConfigError.
+        """
         pki = self._environment.read_pki(config)
         if credentials is None or pki == credentials.pki:
             return lambda: None
@@ -269,7 +284,7 @@ class Parts:
 
         def apply() -> None:
             adopt()
-            self._warn_of(pki)
+            self._log_pki_warnings(pki)
             if pki is not None and pki.leaf is not None:
                 leaf = pki.leaf
                 logger.info(
@@ -290,8 +305,8 @@ class Parts:
             incarnation=environment.rng.randbytes(8),
             address=config.advertise,
             listen=listening,
-            began_ms=self._began.wall_ms,
-            **_limits(config),
+            began_ms=self._started_at.wall_ms,
+            **_reloadable_settings(config),
         )
         node = Node(
             state.author(),
@@ -301,22 +316,22 @@ class Parts:
             invitations=state.invitations(),
         )
 
-        def note_progress(rows: int, about: int) -> None:
-            """Have systemd extend the start timeout."""
+        def on_progress(rows: int, estimated_rows: int) -> None:
+            """Stop if a signal asked for it. Otherwise have systemd extend the start timeout."""
             self._signals.check()
-            percent = min(100 * rows // max(about, 1), 99)
+            percent = min(100 * rows // max(estimated_rows, 1), 99)
             systemd.notify(
                 f"EXTEND_TIMEOUT_USEC={LOAD_EXTENDS_S * 1_000_000}\n"
                 f"STATUS=loading: {rows:,} entries, about {percent} %",
                 environment.environ,
             )
 
-        began, steady_s = environment.now(), environment.steady_s()
+        load_start, steady_s = environment.now(), environment.steady_s()
         self._signals.check()
-        node.begin(storage.load(note_progress) if storage else (), began.wall_ms)
-        node.check_clock(began, steady_s)  # from now on, it notices if the clock is set
+        node.begin(storage.load(on_progress) if storage else (), load_start.wall_ms)
+        node.check_clock(load_start, steady_s)  # from now on, it notices if the clock is set
         self._signals.check()
-        took_s = environment.now().mono_s - began.mono_s
+        took_s = environment.now().mono_s - load_start.mono_s
         if took_s > LOAD_LOGGED_S:
             keys = sum(model.log.live for model in node.user_models())
             logger.info("%s entries loaded in %.1f s", f"{keys:,}", took_s)
@@ -362,16 +377,16 @@ class Parts:
             # Free replaced states in slices, so that other tasks can run in between.
             while node.replaced.free_some():
                 await trio.lowlevel.checkpoint()
-            soon_s = node.maintain_in_s()
-            with trio.move_on_at(min(trio.current_time() + soon_s, next_period())):
-                await self.maintenance.wait()
+            due_in_s = node.maintain_in_s()
+            with trio.move_on_at(min(trio.current_time() + due_in_s, next_period())):
+                await self._maintenance_due.wait()
 
     async def _keep_verifying(self) -> None:
         """Compare models with peers when requested, one slice at a time."""
-        asked = Wakeup()
-        self.node.verifier.work.add(asked.ring)
+        requested = Wakeup()
+        self.node.verifier.work.add(requested.ring)
         while True:
-            await asked.wait()
+            await requested.wait()
             while self.node.verifier.step():
                 await trio.lowlevel.checkpoint()
 
@@ -383,31 +398,32 @@ class Parts:
         writers.
         """
         environ = self._environment.environ
-        interval_s = systemd.watchdog_interval_s(environ, os.getpid())
-        sent = ""
+        watchdog_s = systemd.watchdog_interval_s(environ, os.getpid())
+        last_line = ""
         while True:
             self.status.sample(self._environment.now())
             self.backpressure.measure.turn(self._environment.now())
             log_repeats()
             if os.getpid() == 1:
                 reap_orphans()
-            line = self.status.status_line() if systemd.listens(environ) else sent
-            if line != sent:
+            line = self.status.status_line() if systemd.listens(environ) else last_line
+            if line != last_line:
                 systemd.notify(f"STATUS={line}", environ)
-                sent = line
-            if interval_s is not None:
+                last_line = line
+            if watchdog_s is not None:
                 systemd.notify("WATCHDOG=1", environ)
-            with trio.move_on_after(interval_s or inf):
+            with trio.move_on_after(watchdog_s or inf):
                 await sleep_to_next_period()
 
     async def _keep_logging_problems(self) -> None:
         """Log each problem that `status` shows, once per occurrence."""
         problem_log = ProblemLog(LOGGED_ELSEWHERE)
         now = self._environment.now()
-        known = [found for found in self.status.problems(now) if found.code in LOGGED_AT_START]
-        problem_log.news(known, now.mono_s, after_s=0)
+        problems = self.status.problems(now)
+        already_logged = [problem for problem in problems if problem.code in LOGGED_AT_START]
+        problem_log.news(already_logged, now.mono_s, after_s=0)
         while True:
-            await trio.sleep(POLL_S)
+            await trio.sleep(PROBLEM_POLL_S)
             now = self._environment.now()
             problems = self.status.problems(now)
             for problem in problem_log.news(problems, now.mono_s, after_s=LOG_AFTER_S):
@@ -415,12 +431,11 @@ class Parts:
                 logger.warning("%s%s", problem.words, hint)
 
 
-def _adopted(sockets: Iterable[socket.socket]) -> list[Listener]:
+def _as_listeners(sockets: Iterable[socket.socket]) -> list[Listener]:
     return [trio.SocketListener(trio.socket.from_stdlib_socket(sock)) for sock in sockets]
 
 
-def _limits(config: Config) -> dict[str, Any]:
-    """Return those settings of the node that a reload can change."""
+def _reloadable_settings(config: Config) -> dict[str, Any]:
     return {
         "max_skew_ms": round(config.max_clock_skew_s * 1000),
         "forget_after_ms": round(config.forget_after_s * 1000),

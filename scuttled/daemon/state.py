@@ -27,7 +27,7 @@ from scuttled.whole_file import read_text
 
 logger = logging.getLogger(__name__)
 
-# File of the state directory with hashes of secrets, and the nodes that joined by them.
+# File in the state directory: the hashes of invitation secrets, and the nodes that used them.
 INVITATIONS = "invitations"
 
 
@@ -37,8 +37,8 @@ class State:
     def __init__(self, config: Config, environment: Environment) -> None:
         """Open the state directory. Raises ScuttledError if that fails; then nothing stays open."""
         self._environment = environment
-        self._home = None if config.memory else Path(config.data)
-        self._trust = config.trust
+        self._directory = None if config.memory else Path(config.data)
+        self._trusted_ids = config.trust
         self._signs = config.sign
         self._pki = environment.read_pki(config)
         self.keyring: Keyring | None = None  # None if nodes have no keys
@@ -46,23 +46,22 @@ class State:
         # None if the state is in memory only.
         self.storage: Storage | None = None
         self.files: SmallFiles | None = None
-        self.flusher: Flusher | None = None  # None before `keep`
-        # The node that this state belonged to before, if it was another one.
-        self._was: NodeId | None = None
-        if self._home is None:
-            node_id = self._have_key()
+        self.flusher: Flusher | None = None  # None before `attach`
+        # The id that this state directory had before, if it has changed.
+        self._previous_id: NodeId | None = None
+        if self._directory is None:
+            node_id = self._load_key()
             self.identity = Identity(node_id or NodeId(environment.rng.randbytes(8)), 1)
         else:
             now_ms = environment.now().wall_ms
-            self.storage = Storage(self._home, config.sync, now_ms)
+            self.storage = Storage(self._directory, config.sync, now_ms)
             self.files = SmallFiles(self.storage.directory, environment)
-            self.identity = self._begin(self.storage)
+            self.identity = self._load_identity(self.storage)
 
-    def _begin(self, storage: Storage) -> Identity:
-        """Load the identity, log what is wrong with the state, and return it. Closes `storage` on
-        errors."""
+    def _load_identity(self, storage: Storage) -> Identity:
+        """Return the saved identity, and log what is wrong. Closes `storage` on errors."""
         try:
-            node_id = self._have_key()
+            node_id = self._load_key()
             begun = storage.begin(
                 self._environment.boot_id(),
                 self._environment.rng.getrandbits,
@@ -78,30 +77,29 @@ class State:
             logger.warning("%s", message)
         if storage.damage:
             _log_damage(storage, begun.identity)
-        self._was = begun.was
+        self._previous_id = begun.was
         return begun.identity
 
     # --- the key ---
 
-    def _have_key(self) -> NodeId | None:
+    def _load_key(self) -> NodeId | None:
         """Load or create the key of this node. Return its id, or None if it has no key. Raises
         ScuttledError."""
         environment = self._environment
         if not (self._signs or environment.has_keys):
             return None
-        home = self._home
-        seed = keys.read_key(home) if home else None
+        seed = keys.read_key(self._directory) if self._directory else None
         if seed is None:  # the first start
-            seed = self._make_seed()
+            seed = self._create_seed()
         self.keyring = environment.make_keyring(seed)
         self.credentials = environment.make_credentials(seed, self._pki)
         return id_of_key(self.keyring.key)
 
-    def _make_seed(self) -> bytes:
+    def _create_seed(self) -> bytes:
         """Create and save a new seed. Raises StorageError."""
         seed = self._environment.rng.randbytes(keys.SEED_BYTES)
-        if self._home:
-            keys.write_key(self._home, seed)
+        if self._directory:
+            keys.write_key(self._directory, seed)
         return seed
 
     def author(self) -> Author:
@@ -116,9 +114,10 @@ class State:
         keyring = self.keyring
 
         def another_id() -> tuple[NodeId, Callable[[], None]]:
+            """Create a new id. Return it, and a function that switches to its key."""
             if keyring is None:
                 return NodeId(environment.rng.randbytes(8)), lambda: None
-            seed = self._make_seed()
+            seed = self._create_seed()
             signer = environment.make_keyring(seed).signer
 
             def use_key() -> None:
@@ -132,10 +131,11 @@ class State:
 
         author.another_id = another_id
         if keyring is not None and self._signs:
-            trusted = [NodeId(bytes.fromhex(node)) for node in self._trust]
-            mine = [author.node_id] if trusted else []
+            trusted = [NodeId(bytes.fromhex(node)) for node in self._trusted_ids]
+            if trusted:  # a node that trusts only some signers also trusts itself
+                trusted.append(author.node_id)
             author.signer = keyring.signer
-            author.verifier = Verifier(keyring.check, frozenset([*trusted, *mine]))
+            author.verifier = Verifier(keyring.check, frozenset(trusted))
         return author
 
     # --- invitations ---
@@ -143,47 +143,49 @@ class State:
     def invitations(self) -> Invitations:
         """Return the invitations that this node issued, including those of earlier runs. Raises
         StorageError."""
-        if self._home is None or self.files is None:
+        if self._directory is None or self.files is None:
             return Invitations()
-        kept = read_text(self._home / INVITATIONS) or ""
+        saved = read_text(self._directory / INVITATIONS) or ""
         key = self.keyring.key if self.keyring is not None else b""
-        return Invitations(partial(self.files.save, INVITATIONS), kept, key)
+        return Invitations(partial(self.files.save, INVITATIONS), saved, key)
 
     # --- data ---
 
-    def replace_database(self, found: Damaged) -> None:
+    def replace_database(self, damage: Damaged) -> None:
         """Set the damaged database aside and start a new life of this node. Raises StorageError."""
         assert self.storage is not None
         now_ms = self._environment.now().wall_ms
         life = another_life(self.identity.life, self._environment.rng.getrandbits)
         self.identity = Identity(self.identity.node_id, life, self.identity.last)
-        self.storage.replace_database(found, now_ms, self.identity)
+        self.storage.replace_database(damage, now_ms, self.identity)
         _log_damage(self.storage, self.identity)
 
-    def keep(self, node: Node) -> None:
+    def attach(self, node: Node) -> None:
         """Save all data of `node` from now on."""
         # The node that this state belonged to will not return, so other nodes must not wait for it.
-        if self._was is not None:
-            node.members.forget(self._was, self._environment.now().wall_ms)
+        if self._previous_id is not None:
+            node.members.forget(self._previous_id, self._environment.now().wall_ms)
         if self.storage is not None:
             self.flusher = Flusher(node, self.storage, self._environment)
 
     def close(self) -> None:
-        """Save the rest and close the storage. Raises StorageError if an accepted update is not on
-        disk."""
+        """Save the remaining updates and close the storage.
+
+        Raises StorageError if an accepted update is not on disk.
+        """
         if self.storage is None:
             return
-        last = 0
+        last_timestamp = 0
         try:
             if self.flusher is not None:
                 self.flusher.save_rest()
-                last = self.flusher.node.author.hlc.last
+                last_timestamp = self.flusher.node.author.hlc.last
         except BaseException:
             with suppress(StorageError):
                 self.storage.close()
             raise
         with suppress(Locked):  # nothing is lost: the journal has what the database lacks
-            self.storage.close(last)
+            self.storage.close(last_timestamp)
 
 
 def _log_damage(storage: Storage, identity: Identity) -> None:

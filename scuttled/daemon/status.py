@@ -45,11 +45,11 @@ from scuttled.version import __version__
 
 # --- diagnosis: missing peers, and problems that an operator should look at ---
 #
-# `status` and `health` show the problems, each with a hint, and the log does once they have lasted
-# for a while.
+# `status` and `health` show the problems, each with a hint, and they are logged once they have
+# lasted for a while.
 
-BLOCKED_MS = 3_600_000  # how long deletions may wait before that is a problem
-LINKED_S = 5.0  # time after the start in which peers that are still being dialled are no problem
+DELETIONS_BLOCKED_MS = 3_600_000  # how long deletions may wait before that is a problem
+STARTUP_GRACE_S = 5.0  # for this long, peers that are still being dialled are not a problem
 LAG_S = 60.0  # how long a peer may leave updates unacknowledged
 CAPACITY_SHARE = 0.8  # share of the memory limit for keys above which that is a problem
 DESCRIPTORS_SHARE = 0.9  # share of the open files allowed above which that is a problem
@@ -57,9 +57,9 @@ DESCRIPTORS_SHARE = 0.9  # share of the open files allowed above which that is a
 DISK_HINT = "free disk space, or repair the disk; writes resume without a restart"
 MEMBERS_HINT = "each start of a --memory node adds a source: use --data DIR instead"
 SOURCES_HINT = "use fixed ids for npm peers and programs, or export and import into a new model"
-# Takes effect at once; to keep it: LimitNOFILE=.
+# This takes effect at once. LimitNOFILE= in the unit makes it permanent.
 DESCRIPTORS_HINT = "sudo prlimit --pid {} --nofile=65536"
-HINTS_FOR_US = {  # for the node that rejected another one
+ADMISSION_HINTS = {  # shown on the node that rejected another one
     **REFUSAL_HINTS,
     Code.KEY: "scuttled invite",
     Code.INVITATION: "scuttled invite",
@@ -67,7 +67,7 @@ HINTS_FOR_US = {  # for the node that rejected another one
 DOUBT_HINT = "scuttled help security"
 MODEL_HINT = "give the model another name on one of the two nodes"
 
-STATES = {  # of a peer that is not linked, for use in a sentence
+STATE_TEXTS = {  # of a peer that is not linked, for use in a sentence
     "never": "has not answered yet",
     "down": "is down",
     "connecting": "is being dialled",
@@ -78,33 +78,35 @@ STATES = {  # of a peer that is not linked, for use in a sentence
 class Diagnosis:
     """Examines one daemon. Changes nothing."""
 
-    def __init__(self, gossip: Gossip, listen: str, began_s: float) -> None:
+    def __init__(self, gossip: Gossip, listen: str, started_s: float) -> None:
         self.gossip = gossip
         self.node = gossip.node
         self.targets = gossip.dialer.targets
         self.listen = listen
-        self.began_s = began_s  # start of the daemon in monotonic seconds
+        self.started_s = started_s  # start of the daemon in monotonic seconds
 
     # --- peers ---
 
-    def others_of(self, target: Target) -> list[Peer]:
+    def remote_peers(self, target: Target) -> list[Peer]:
         """Return the peers of `target` that are not this node."""
         return [peer for peer in self.targets.shown(target) if peer.state != "self"]
 
-    def missing_of(self, target: Target) -> list[Peer]:
+    def missing_peers(self, target: Target) -> list[Peer]:
         """Return the peers of `target` that should be linked and are not. Peers that were shut down
         on purpose, forgotten or expelled are not missing, nor are those that dialled this node."""
         return [
             peer
-            for peer in self.others_of(target)
-            if self.state_of(target, peer)[0] not in ("up", FULL) and not self._is_excused(peer)
+            for peer in self.remote_peers(target)
+            if self.state_of(target, peer)[0] not in ("up", FULL)
+            and not self._is_expected_absent(peer)
         ]
 
-    def _is_excused(self, peer: Peer) -> bool:
+    def _is_expected_absent(self, peer: Peer) -> bool:
         members = self.node.members
         if peer.node_id is None:  # that address has not answered since this daemon started
-            found = (members.known.get(it) for it in (*members.stopped, *self.node.links))
-            return any(peer.address in member.addresses for member in found if member is not None)
+            node_ids = (*members.stopped, *self.node.links)
+            known = (members.known[node_id] for node_id in node_ids if node_id in members.known)
+            return any(peer.address in member.addresses for member in known)
         return peer.node_id in members.stopped or peer.node_id in members.left
 
     def state_of(self, target: Target, peer: Peer) -> tuple[str, str]:
@@ -113,8 +115,8 @@ class Diagnosis:
         if peer.node_id is not None and peer.node_id in self.node.links:
             return "up", ""
         reason = peer.reason
-        if peer is not target.unresolved and (why := target.unresolved.reason):
-            reason = "; ".join(filter(None, (reason, f"{target.text}: {why}")))
+        if peer is not target.unresolved and (lookup_error := target.unresolved.reason):
+            reason = "; ".join(filter(None, (reason, f"{target.text}: {lookup_error}")))
         return ("down" if peer.state == "up" else peer.state), reason
 
     # --- problems ---
@@ -122,35 +124,35 @@ class Diagnosis:
     def problems(self, now: Instant) -> Iterator[Problem]:
         """Yield everything that an operator should look at."""
         node = self.node
-        yield from self._problems_of_machine(now)
+        yield from self._machine_problems(now)
         if message := node.time.outlier:
             yield Problem("clock", message, CLOCK_HINT)
         if message := node.time.future:
             yield Problem("ahead", message, CLOCK_HINT)
-        yield from self._alone(now)
+        yield from self._isolation_problems(now)
         waiting = waiting_deletions(node, now.wall_ms)
-        if waiting["oldest_ms"] >= BLOCKED_MS and waiting["held_up_by"]:
+        if waiting["oldest_ms"] >= DELETIONS_BLOCKED_MS and waiting["held_up_by"]:
             names = ", ".join(waiting["held_up_by"])
             age = format_duration(waiting["oldest_ms"] / 1000)
-            hint = _start_or_forget(waiting["held_up_by"])
+            hint = _down_hint(waiting["held_up_by"])
             kept = f"{waiting['count']} deletions are kept until confirmed by {names}"
             yield Problem("deletions", f"{kept}, the oldest for {age}", hint)
         for model in node.models.values():
             if crowding := model.crowding:
                 hint = MEMBERS_HINT if model.is_system else SOURCES_HINT
-                # With the step, so that each step is logged again.
+                # `about` includes the step, so that the problem is logged again at each step.
                 about = f"{model.name} {crowding.step}"
                 yield Problem("sources", crowding.text, hint, about=about)
         for target in self.targets.wanted():
-            yield from self._problems_of_target(target, now)
+            yield from self._target_problems(target, now)
         for link in node.links.values():
-            yield from _problems_of_link(link, now)
+            yield from _link_problems(link, now)
         count = headcount(node, now.wall_ms)
         if count.silent:
             about = " ".join(count.silent)
-            yield Problem("silent", count.summary, _start_or_forget(count.silent), about=about)
+            yield Problem("silent", count.summary, _down_hint(count.silent), about=about)
 
-    def _problems_of_machine(self, now: Instant) -> Iterator[Problem]:
+    def _machine_problems(self, now: Instant) -> Iterator[Problem]:
         """Yield the problems with disk, memory, open files and certificates."""
         durability = self.node.durability
         capacity = self.node.capacity
@@ -165,9 +167,9 @@ class Diagnosis:
             size = f"{format_bytes(used)} of {format_bytes(capacity.most)}"
             message = f"keys use {size} (storage.max_size); at the limit, writes are rejected"
             yield Problem("size", message, MEMORY_HINT)
-        opened, most = self.gossip.environment.count_descriptors()
-        if most and opened > most * DESCRIPTORS_SHARE:
-            message = f"{opened:,} of {most:,} files are open; at the limit, new connections wait"
+        opened, limit = self.gossip.environment.count_descriptors()
+        if limit and opened > limit * DESCRIPTORS_SHARE:
+            message = f"{opened:,} of {limit:,} files are open; at the limit, new connections wait"
             yield Problem("descriptors", message, DESCRIPTORS_HINT.format(os.getpid()))
         # The certificate that TLS makes from the node's own key never expires.
         credentials = self.gossip.gate.credentials
@@ -176,15 +178,15 @@ class Diagnosis:
                 about = message.partition(": ")[0]
                 yield Problem("certificate", message, credentials.pki.renewal, about=about)
 
-    def _alone(self, now: Instant) -> Iterator[Problem]:
+    def _isolation_problems(self, now: Instant) -> Iterator[Problem]:
         """Yield a problem if no linked node takes updates, although other nodes exist or are
         configured."""
         node = self.node
         links = node.links.values()
         if any(link.up and link.sends for link in links):
             return
-        gone = {*node.links, *node.members.stopped}
-        members = [m for m in node.members.others(now.wall_ms) if m.node_id not in gone]
+        excluded = {*node.links, *node.members.stopped}
+        unlinked = [m for m in node.members.others(now.wall_ms) if m.node_id not in excluded]
         refused = [
             (host, end)
             for host, end in self.gossip.link_log.refused_lately(now)
@@ -193,45 +195,45 @@ class Diagnosis:
         reasons = [f"{host} was refused: {end.text}" for host, end in refused]
         if rejection := self.gossip.dialer.rejection:
             reasons.append(rejection)
-        if only_self := [t.text for t in self.targets if t.peers and not self.others_of(t)]:
+        if only_self := [t.text for t in self.targets if t.peers and not self.remote_peers(t)]:
             reasons.append(f"{', '.join(only_self)} leads to this node itself")
-        if not (members or links or reasons or any(map(self.missing_of, self.targets))):
+        if not (unlinked or links or reasons or any(map(self.missing_peers, self.targets))):
             return  # no other node was ever there, or all have left on purpose
         if self._is_starting(now) and not (links or reasons):
             return
-        if takers := sorted(link.peer.name for link in links if link.peer is not None):
-            reasons.append(f"{', '.join(takers)} accepts no updates")
-        if members:
-            reasons.append(f"not linked: {format_names(sorted(map(_name, members)))}")
+        if linked_names := sorted(link.peer.name for link in links if link.peer is not None):
+            reasons.append(f"{', '.join(linked_names)} accepts no updates")
+        if unlinked:
+            reasons.append(f"not linked: {format_names(sorted(map(_member_name, unlinked)))}")
         message = "; ".join(["no other node is linked: writes are not replicated", *reasons])
-        yield Problem("alone", message, self._alone_hint(members, [end for _, end in refused]))
+        yield Problem("alone", message, self._isolation_hint(unlinked, [end for _, end in refused]))
 
     def _is_starting(self, now: Instant) -> bool:
-        return now.mono_s - self.began_s < LINKED_S
+        return now.mono_s - self.started_s < STARTUP_GRACE_S
 
-    def _alone_hint(self, members: list[Member], refusals: list[End]) -> str:
+    def _isolation_hint(self, members: list[Member], refusals: list[End]) -> str:
         """Return the command that is most likely to establish a link."""
         hints = [p.hint for p in self.targets.peers() if p.state == "refused"]
         if self.gossip.dialer.rejection:
             hints.append(INVITATION_HINT)
-        hints += [HINTS_FOR_US.get(end.code, "") for end in refusals]
+        hints += [ADMISSION_HINTS.get(end.code, "") for end in refusals]
         if hint := next(filter(None, hints), ""):
             return hint
         if self.targets:
             return "scuttled peers"
         address = next(filter(is_dialable, (member.address for member in members)), "")
-        if not address:  # they have to dial this node
-            return _start_or_forget([*map(_name, members)]) if members else "scuttled join ADDR"
+        if not address:  # no member can be dialled, so they have to dial this node
+            return _down_hint([*map(_member_name, members)]) if members else "scuttled join ADDR"
         if is_loopback(parse_address(self.listen).host) and is_elsewhere(address):
             return f"other machines can't reach {self.listen}: scuttled serve --listen ADDR"
         return f"scuttled join {quote(address)}"
 
-    def _problems_of_target(self, target: Target, now: Instant) -> Iterator[Problem]:
+    def _target_problems(self, target: Target, now: Instant) -> Iterator[Problem]:
         """Yield the problems of peers that `target` leads to and that are not linked."""
-        for peer in self.missing_of(target):
+        for peer in self.missing_peers(target):
             state, reason = self.state_of(target, peer)
             if state != "connecting" or not self._is_starting(now):
-                message = f"peer {peer.label} {STATES.get(state, state)}"
+                message = f"peer {peer.label} {STATE_TEXTS.get(state, state)}"
                 message = f"{message}: {reason}" if reason else message
                 yield Problem("peer", message, peer.hint, about=peer.label)
         if target.left_out:
@@ -240,75 +242,74 @@ class Diagnosis:
             yield Problem("peers", message, hint, about=target.text)
 
 
-def _problems_of_link(link: Link, now: Instant) -> Iterator[Problem]:
+def _link_problems(link: Link, now: Instant) -> Iterator[Problem]:
     """Yield the problems of a link that is up."""
     assert link.peer is not None
-    who = link.peer.name
+    name = link.peer.name
     if abs(link.heartbeat.skew_ms) >= SKEW_MS:
-        message = f"the clock of {who} differs by {link.heartbeat.skew_ms / 1000:.1f} s"
-        yield Problem("skew", message, CLOCK_HINT, about=who)
+        message = f"the clock of {name} differs by {link.heartbeat.skew_ms / 1000:.1f} s"
+        yield Problem("skew", message, CLOCK_HINT, about=name)
     lag_s = link.exchange.lag_s(now)
     if lag_s >= LAG_S:
         lag = link.exchange.lag
-        message = f"{who} has not acknowledged {lag:,} updates for {format_duration(lag_s)}"
-        yield Problem("lag", message, f"on {who}: scuttled status", about=who)
-    for model, why in link.exchange.stopped.items():
-        message = f"model {model} with {who}: {why}"
-        yield Problem("model", message, MODEL_HINT, about=f"{who} {model}")
+        message = f"{name} has not acknowledged {lag:,} updates for {format_duration(lag_s)}"
+        yield Problem("lag", message, f"on {name}: scuttled status", about=name)
+    for model, reason in link.exchange.stopped.items():
+        message = f"model {model} with {name}: {reason}"
+        yield Problem("model", message, MODEL_HINT, about=f"{name} {model}")
     for session in link.exchange.sessions.values():
         if session.refused:
             model = session.model.name
-            message = f"updates in {model} from {who} are {session.why_refused}"
+            message = f"updates in {model} from {name} are {session.why_refused}"
             code, hint = ("doubted", DOUBT_HINT) if session.doubts else ("future", CLOCK_HINT)
-            yield Problem(code, message, hint, about=f"{who} {model}")
+            yield Problem(code, message, hint, about=f"{name} {model}")
 
 
 def listening_problems(
     config: Config, environment: Environment, listens: Sequence[str]
 ) -> list[Problem]:
-    """Return a problem if this node listens on other addresses than `gossip.listen` or a socket
-    unit of systemd says."""
+    """Return a problem if this node ignores `gossip.listen` or an enabled socket unit."""
     where = " and ".join(listens)
     if environment.inherited.get(systemd.GOSSIP):
         # Loopback is the default of `gossip.listen`. A socket unit is enabled to replace it.
-        wanted = parse_address(config.listen)
+        configured = parse_address(config.listen)
         actual = [parse_address(text) for text in listens]
         is_narrower = all(is_loopback(address.host) for address in actual)
-        has_port = wanted.port in [address.port for address in actual]
-        if is_loopback(wanted.host) or (has_port and not is_narrower):
+        has_port = configured.port in [address.port for address in actual]
+        if is_loopback(configured.host) or (has_port and not is_narrower):
             return []
         message = f"this node listens on {where} (set by systemd), not on {config.listen}"
         return [Problem("listen", message, "scuttled config show --origin")]
     if not systemd.listens(environment.environ):
         return []
-    service, call = systemd.service_of(read_proc(Path("/proc/self/cgroup")))
-    if not (units := systemd.idle_gossip_units(service, call)):
+    service, systemctl = systemd.service_of(read_proc(Path("/proc/self/cgroup")))
+    if not (units := systemd.idle_gossip_units(service, systemctl)):
         return []
-    named = " ".join(units)
-    message = f"this node listens on {where} only: {named} is enabled but did not start"
-    return [Problem("listen", message, f"{call} stop {service}; {call} start {named} {service}")]
+    unit_names = " ".join(units)
+    message = f"this node listens on {where} only: {unit_names} is enabled but did not start"
+    hint = f"{systemctl} stop {service}; {systemctl} start {unit_names} {service}"
+    return [Problem("listen", message, hint)]
 
 
 def waiting_deletions(node: Node, wall_ms: int) -> dict[str, Any]:
     """Return the number of deletions that are not forgotten yet, the age of the oldest in ms, and
     the names of the members that have not confirmed them."""
-    slots = [model for model in node.user_models() if isinstance(model, Slots)]
-    died = {model.name: at_ms for model in slots if (at_ms := model.first_died_ms) is not None}
-    waits = node.cleanup.blocking_members(died, wall_ms) if died else []
+    models = [model for model in node.user_models() if isinstance(model, Slots)]
+    oldest = {model.name: at_ms for model in models if (at_ms := model.first_died_ms) is not None}
+    blockers = node.cleanup.blocking_members(oldest, wall_ms) if oldest else []
     return {
-        "count": sum(model.tombstones for model in slots),
-        "oldest_ms": wall_ms - min(died.values(), default=wall_ms),
-        "held_up_by": sorted(map(_name, waits)),
+        "count": sum(model.tombstones for model in models),
+        "oldest_ms": wall_ms - min(oldest.values(), default=wall_ms),
+        "held_up_by": sorted(map(_member_name, blockers)),
     }
 
 
-def _start_or_forget(names: Sequence[str]) -> str:
-    """Return the hint for members that are down."""
+def _down_hint(names: Sequence[str]) -> str:
     node = quote(names[0]) if len(names) == 1 else "NODE"
     return f"start it again or, if it is gone for good: scuttled forget {node}"
 
 
-def _name(member: Member) -> str:
+def _member_name(member: Member) -> str:
     return member.name or member.node_id.hex()
 
 
@@ -335,35 +336,34 @@ class Status:
         gossip: Gossip,
         storage: Storage | None,
         listen: str,
-        began: Instant,
+        started_at: Instant,
         backpressure: Backpressure,
-        guests: NpmPeers | None = None,
+        npm_peers: NpmPeers | None = None,
     ) -> None:
         self.config = config
         self.gossip = gossip
         self.node = gossip.node
         self.storage = storage
         self.listen = listen
-        self.began = began
+        self.started_at = started_at
         self.backpressure = backpressure
-        self.guests = guests or NpmPeers()
-        self._diagnosis = Diagnosis(gossip, listen, began.mono_s)
+        self.npm_peers = npm_peers or NpmPeers()
+        self._diagnosis = Diagnosis(gossip, listen, started_at.mono_s)
         listens = self.node.addresses.listen or (listen,)
-        self._listening = listening_problems(config, gossip.environment, listens)
+        self._listen_problems = listening_problems(config, gossip.environment, listens)
         self._samples: list[tuple[float, Counts]] = []
-        self._refused = ""
-        self._waiting: list[dict[str, Any]] = []
-        self._also: list[Callable[[], list[Problem]]] = []
+        self._reload_error = ""
+        self._needs_restart: list[dict[str, Any]] = []
+        self._problem_sources: list[Callable[[], list[Problem]]] = []
 
-    def also(self, find: Callable[[], list[Problem]]) -> None:
-        """Include the problems that `find` returns in the status."""
-        self._also.append(find)
+    def add_problem_source(self, source: Callable[[], list[Problem]]) -> None:
+        """Include the problems that `source` returns in the status."""
+        self._problem_sources.append(source)
 
-    def reloaded(self, refused: str, waiting: list[dict[str, Any]]) -> None:
-        """Record the result of a reload. `refused` is the reason why it failed, or "". `waiting`
-        are the rows of changes that need a restart."""
-        self._refused = refused
-        self._waiting = waiting
+    def record_reload(self, error: str, needs_restart: list[dict[str, Any]]) -> None:
+        """Record why the latest reload failed (or ""), and the changes that need a restart."""
+        self._reload_error = error
+        self._needs_restart = needs_restart
 
     def counts(self) -> Counts:
         """Return the totals since the start."""
@@ -379,24 +379,24 @@ class Status:
         """Return updates received and sent per second."""
         if not self._samples:
             return 0.0, 0.0
-        (since_s, before), (upto_s, after) = self._samples[0], self._samples[-1]
-        span_s = max(upto_s - since_s, 0.001)
+        (first_s, before), (last_s, after) = self._samples[0], self._samples[-1]
+        span_s = max(last_s - first_s, 0.001)
         rates = [round((new - old) / span_s, 1) for new, old in zip(after, before, strict=True)]
         return rates[0], rates[1]
 
     def status_line(self) -> str:
         """Return the line that `systemctl status` shows."""
-        up, others = self._count_peers()
-        keys = sum(line["keys"] for line in model_rows(self.node))
+        up, expected = self._count_peers()
+        keys = sum(row["keys"] for row in model_rows(self.node))
         lag = sum(link.exchange.lag for link in self.node.links.values())
-        line = f"{up}/{others} peers, {keys:,} keys, lag {lag:,}"
+        line = f"{up}/{expected} peers, {keys:,} keys, lag {lag:,}"
         count = headcount(self.node, self.gossip.now().wall_ms)
         if count.up < count.known:
             line = f"{count.summary}; {line}"
-        if self._refused:
-            line += f"; reload failed: {self._refused}"
-        elif self._waiting:
-            line += f"; {len(self._waiting)} settings need a restart"
+        if self._reload_error:
+            line += f"; reload failed: {self._reload_error}"
+        elif self._needs_restart:
+            line += f"; {len(self._needs_restart)} settings need a restart"
         return one_line(line)
 
     def facts(self, now: Instant) -> dict[str, Any]:
@@ -404,11 +404,11 @@ class Status:
         config = self.config
         node = self.node
         storage = self.storage
-        up, others = self._count_peers()
+        up, expected = self._count_peers()
         count = headcount(node, now.wall_ms)
         rate_in, rate_out = self._rates()
         problems = self.problems(now)
-        used, most = self.gossip.environment.count_descriptors()
+        descriptors_used, descriptor_limit = self.gossip.environment.count_descriptors()
         return {
             "summary": count.summary,
             "node": node.author.node_id.hex(),
@@ -416,7 +416,7 @@ class Status:
             "name": config.name,
             "version": __version__,
             "cluster": config.cluster,
-            "uptime_s": round(now.mono_s - self.began.mono_s, 1),
+            "uptime_s": round(now.mono_s - self.started_at.mono_s, 1),
             "listen": self.listen,
             "advertise": node.addresses.best,
             "offered": node.addresses.offered(),
@@ -426,7 +426,7 @@ class Status:
             "sync": storage.sync if storage else "off",
             "control": config.socket,
             "peers_up": up,
-            "peers_configured": others,
+            "peers_configured": expected,
             "links_in_the_clear": sum(link.channel.is_plaintext for link in node.links.values()),
             "invitations": node.trust.invitations.count(now.wall_ms) if node.trust else 0,
             "links": self.peers(now),
@@ -444,10 +444,10 @@ class Status:
             "members_up": count.up,
             "members_silent": len(count.silent),
             "deleted": waiting_deletions(node, now.wall_ms),
-            "resets": list(map(_report, node.replaced.resets)),
+            "resets": list(map(_report_row, node.replaced.resets)),
             "resets_count": node.replaced.resets_count,
             "ahead_ms": node.time.ahead_ms,
-            "taken_back": list(map(_report, node.replaced.taken_back)),
+            "taken_back": list(map(_report_row, node.replaced.taken_back)),
             "storage": {
                 "path": str(storage.path) if storage else "",
                 "bytes": storage.bytes if storage else 0,
@@ -455,10 +455,10 @@ class Status:
                 "failing": node.durability.failing,
             },
             "flow": self.backpressure.facts(now),
-            "reload": {"refused": self._refused, "waiting": self._waiting},
+            "reload": {"refused": self._reload_error, "waiting": self._needs_restart},
             "held": {"bytes": node.capacity.used(), "most": node.capacity.most},
             "rss_bytes": _rss_bytes(),
-            "descriptors": {"used": used, "most": most},
+            "descriptors": {"used": descriptors_used, "most": descriptor_limit},
             "healthy": not problems,
             "problems": [problem.words for problem in problems],
             "diagnoses": [problem._asdict() for problem in problems],
@@ -466,8 +466,11 @@ class Status:
 
     def problems(self, now: Instant) -> list[Problem]:
         """Return everything that an operator should look at."""
-        found = [*self._diagnosis.problems(now), *self.guests.problems(now), *self._listening]
-        return found + [problem for find in self._also for problem in find()]
+        problems = [*self._diagnosis.problems(now), *self.npm_peers.problems(now)]
+        problems += self._listen_problems
+        for source in self._problem_sources:
+            problems += source()
+        return problems
 
     # --- peers ---
 
@@ -477,7 +480,7 @@ class Status:
         missing = {
             peer.node_id or f"{target.text} {peer.address}"
             for target in self.gossip.dialer.targets.wanted()
-            for peer in self._diagnosis.missing_of(target)
+            for peer in self._diagnosis.missing_peers(target)
         }
         up = len(self.node.links)
         return up, up + len(missing)
@@ -487,30 +490,31 @@ class Status:
         peers."""
         node = self.node
         address = node.addresses.best
-        me = Peer(address, state="self", node_id=node.author.node_id, seen_ms=now.wall_ms)
-        me.name = node.settings.name
-        me.version = __version__
-        rows = [_row(me) | {"lag": 0, "lag_ms": 0, "reachable": bool(address)}]
+        this_node = Peer(address, state="self", node_id=node.author.node_id, seen_ms=now.wall_ms)
+        this_node.name = node.settings.name
+        this_node.version = __version__
+        rows = [_peer_row(this_node) | {"lag": 0, "lag_ms": 0, "reachable": bool(address)}]
         shown = set()
         for target in self.gossip.dialer.targets.wanted():
-            for peer in self._diagnosis.others_of(target):
+            for peer in self._diagnosis.remote_peers(target):
                 if peer.node_id is None or peer.node_id not in shown:
                     state, reason = self._diagnosis.state_of(target, peer)
-                    row = _row(peer) | {"state": state, "reason": reason, "configured": target.text}
+                    row = _peer_row(peer)
+                    row |= {"state": state, "reason": reason, "configured": target.text}
                     if peer.label == target.text:
                         row["address"] = target.text
                     if peer.node_id is not None:
                         shown.add(peer.node_id)
-                        row |= _link_facts(node.links.get(peer.node_id), peer.address, now)
+                        row |= _link_fields(node.links.get(peer.node_id), peer.address, now)
                     rows.append(row)
         for node_id, link in node.links.items():
             if node_id not in shown:
                 address = self.gossip.address_of(link)
-                rows.append(_row(Peer(address, state="up")) | _link_facts(link, address, now))
-        return rows + self.guests.rows(now)
+                rows.append(_peer_row(Peer(address, state="up")) | _link_fields(link, address, now))
+        return rows + self.npm_peers.rows(now)
 
 
-def _row(peer: Peer) -> dict[str, Any]:
+def _peer_row(peer: Peer) -> dict[str, Any]:
     return {
         "node": peer.node_id.hex() if peer.node_id else "",
         "name": peer.name,
@@ -528,7 +532,7 @@ def _row(peer: Peer) -> dict[str, Any]:
     }
 
 
-def _link_facts(link: Link | None, address: str, now: Instant) -> dict[str, Any]:
+def _link_fields(link: Link | None, address: str, now: Instant) -> dict[str, Any]:
     """Return the fields of a row that a link to the peer determines."""
     if link is None or link.peer is None:
         return {}
@@ -548,14 +552,14 @@ def _link_facts(link: Link | None, address: str, now: Instant) -> dict[str, Any]
 
 def timing_rows(control: Control, flusher: Flusher | None) -> list[dict[str, Any]]:
     """Return the rows of `timings`."""
-    rows = [took.row("control", name) for name, took in sorted(control.took.items())]
+    rows = [histogram.row("control", name) for name, histogram in sorted(control.took.items())]
     if flusher is not None:
         rows.append(flusher.writes.row("storage_write"))
         rows.append(flusher.checkpoints.row("storage_checkpoint"))
     return rows
 
 
-def _report(report: Rejoined | TakenBack) -> dict[str, Any]:
+def _report_row(report: Rejoined | TakenBack) -> dict[str, Any]:
     row = asdict(report) | {"words": report.summary}
     del row["named_bytes"]
     return row
@@ -563,5 +567,5 @@ def _report(report: Rejoined | TakenBack) -> dict[str, Any]:
 
 def _rss_bytes() -> int | None:
     """Return the resident memory in bytes, or None if the system does not report it."""
-    found = re.search(r"VmRSS:\s+(\d+) kB", read_proc(Path("/proc/self/status")))
-    return int(found[1]) * 1024 if found else None
+    match = re.search(r"VmRSS:\s+(\d+) kB", read_proc(Path("/proc/self/status")))
+    return int(match[1]) * 1024 if match else None

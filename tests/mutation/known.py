@@ -77,7 +77,7 @@ EQUAL = {
     # Both are None for a node that keeps nothing on disk, and neither for others.
     (
         "daemon/state.py",
-        "if self._home is None or self.files is None:",
-        "if (self._home is None and self.files is None):",
+        "if self._directory is None or self.files is None:",
+        "if (self._directory is None and self.files is None):",
     ),
 }

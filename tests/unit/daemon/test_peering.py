@@ -79,7 +79,7 @@ def test_an_address_that_a_name_leads_to_is_removed_by_that_name(peers):
 
 def test_saved_peers_are_shown_with_the_settings_until_part(peers, tmp_path):
     rows = [("cluster.peers", f'["{ONE}"]', "flag --peers"), ("gossip.listen", '"x"', "file")]
-    peers.begin([ONE])
+    peers.start([ONE])
     peers.join([TWO], save=True)
     peers.join([THREE], save=False)
     assert peers.settings(rows) == [
@@ -126,7 +126,7 @@ def test_the_memory_of_invitations_is_bounded(monkeypatch, invited):
         address = f"127.0.0.1:{port}"
         peers.accept(invitation._replace(addresses=(address,)).line)
         peers.part([address])
-    assert len(peers._joining) <= 3
+    assert len(peers._invited_targets) <= 3
 
 
 async def test_the_state_of_an_address_is_not_that_of_an_earlier_invitation(invited):
@@ -149,13 +149,13 @@ def test_an_invitation_beyond_the_limit_of_peers_does_not_admit_its_key(invited,
 
 def test_a_damaged_file_of_saved_peers_does_not_stop_the_start(peers, tmp_path, caplog):
     (tmp_path / "peers").write_bytes(f"{ONE}\nno/address\n127.0.0.1:0\n".encode() + b"\xff\xfe")
-    peers.begin([TWO])
+    peers.start([TWO])
     for line in ("'no/address'", "invalid port 0", "'\ufffd\ufffd'"):
         assert f"ignoring a saved peer: {line}" in caplog.text
     assert dialled(peers) == [TWO, ONE]
     (tmp_path / "peers").unlink()
     (tmp_path / "peers").mkdir()
-    peers.begin([])
+    peers.start([])
     assert "Is a directory: saved peers are not dialled" in caplog.text
 
 

@@ -53,7 +53,7 @@ async def test_files_are_read_in_another_thread_and_applied_in_this_one():
         return lambda: threads.append(threading.current_thread())
 
     reload = reloading(read)
-    reload.add(prepare)
+    reload.register(prepare)
     (change,) = await finish(reload.reload())
     assert change.new == "debug"
     assert [thread is threading.current_thread() for thread in threads] == [False, False, True]

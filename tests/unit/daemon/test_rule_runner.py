@@ -67,9 +67,9 @@ async def test_a_rule_that_ends_is_started_again_later_each_time(programs, tmp_p
 async def test_a_reload_restarts_only_the_rules_that_changed(programs, tmp_path):
     async with running(programs, tmp_path, on=(ON,)) as rules:
         assert programs.running.keys() == {"watch"}
-        rules.follow([RENDER], [ON])
+        rules.configure([RENDER], [ON])
         await comes_true(lambda: programs.running.keys() == {"watch", "render"})
-        rules.follow([RENDER], [])
+        rules.configure([RENDER], [])
         await comes_true(lambda: programs.running.keys() == {"render"})
         assert len(programs.begun_s) == 2
     assert programs.running == {}
@@ -87,9 +87,9 @@ async def test_a_rule_that_is_configured_again_waits_for_its_old_process(program
 
     programs.run_scuttled = end_slowly
     async with running(programs, tmp_path, render=(RENDER,)) as rules:
-        rules.follow([], [])
+        rules.configure([], [])
         await trio.sleep(1)
-        rules.follow([RENDER], [])
+        rules.configure([RENDER], [])
         await trio.sleep(10)
     first, second = programs.begun_s
     assert second - first >= 5
