@@ -1,4 +1,4 @@
-"""X.509 certificates (extra `secure`): reading, judging and issuing them.
+"""X.509 certificates (extra `secure`): reading, checking and issuing them.
 
 All that needs X.509 from the cryptography package is here. Without that package, importing this
 module raises Unavailable; so modules that work without TLS import it inside of functions.
@@ -44,15 +44,15 @@ E = TypeVar("E", bound=x509.ExtensionType)
 class Certificate:
     """One X.509 certificate, with the properties that checks and messages need."""
 
-    def __init__(self, found: x509.Certificate) -> None:
+    def __init__(self, parsed: x509.Certificate) -> None:
         """Read everything now, since cryptography parses lazily. Raises one of DAMAGED."""
-        self.x509 = found
-        self.der = found.public_bytes(Encoding.DER)
-        self.subject = _common_name(found.subject)
-        self.issuer = _common_name(found.issuer)
-        self.begins = found.not_valid_before_utc
-        self.ends = found.not_valid_after_utc
-        self.key = describe_key(found.public_key())  # such as `ECDSA P-256`
+        self.x509 = parsed
+        self.der = parsed.public_bytes(Encoding.DER)
+        self.subject = _common_name(parsed.subject)
+        self.issuer = _common_name(parsed.issuer)
+        self.begins = parsed.not_valid_before_utc
+        self.ends = parsed.not_valid_after_utc
+        self.key = describe_key(parsed.public_key())  # such as `ECDSA P-256`
         constraints = self._extension(x509.BasicConstraints)
         self.is_ca = constraints is not None and constraints.ca
         # Host names and addresses that it is valid for; its common name if it lists none.
@@ -60,7 +60,8 @@ class Certificate:
         if names := self._extension(x509.SubjectAlternativeName):
             addresses = names.get_values_for_type(x509.IPAddress)
             self.names = (*names.get_values_for_type(x509.DNSName), *map(str, addresses))
-        # What a node needs and this certificate does not allow. Without a list, all is allowed.
+        # The uses that a node needs and this certificate does not allow. Without the extension,
+        # it allows all.
         uses = self._extension(x509.ExtendedKeyUsage) or NODE_USES.values()
         self.uses_missing = [name for name, use in NODE_USES.items() if use not in uses]
 
@@ -94,7 +95,7 @@ class Certificate:
     @property
     def last_day(self) -> str:
         """When it expires, for messages."""
-        return _format(self.ends)
+        return _format_time(self.ends)
 
     @property
     def description(self) -> str:
@@ -112,14 +113,15 @@ class Certificate:
             return False
         return True
 
-    def is_for(self, name: str) -> bool:
+    def is_valid_for(self, name: str) -> bool:
         """Return whether the certificate is valid for `name`.
 
         `*.lan` matches one label below lan. A name without dots also matches the first label of a
         longer name, since machines are often called by their short names.
         """
         wanted = name.lower().rstrip(".")
-        return any(_fits(wanted, had.lower().rstrip(".")) for had in (*self.names, self.subject))
+        patterns = (*self.names, self.subject)
+        return any(_name_matches(wanted, pattern.lower().rstrip(".")) for pattern in patterns)
 
 
 def _common_name(name: x509.Name) -> str:
@@ -137,17 +139,17 @@ def describe_key(key: Any) -> str:
     return f"{kind} {size}" if size else kind
 
 
-def _fits(wanted: str, had: str) -> bool:
-    if wanted == had:
+def _name_matches(name: str, pattern: str) -> bool:
+    if name == pattern:
         return True
     try:
-        return ipaddress.ip_address(wanted) == ipaddress.ip_address(had)
+        return ipaddress.ip_address(name) == ipaddress.ip_address(pattern)
     except ValueError:
         pass
-    label, dot, rest = wanted.partition(".")
-    if had.startswith("*."):
-        return bool(dot) and bool(label) and rest == had[2:]
-    return not dot and had.partition(".")[0] == wanted
+    label, dot, domain = name.partition(".")
+    if pattern.startswith("*."):
+        return bool(dot) and bool(label) and domain == pattern[2:]
+    return not dot and pattern.partition(".")[0] == name
 
 
 # --- files ---
@@ -157,7 +159,7 @@ DAMAGED = (
     *(ValueError, TypeError, UnsupportedAlgorithm),
     *(x509.UnsupportedGeneralNameType, x509.InvalidVersion, x509.DuplicateExtension),
 )
-_CERTIFICATE = b"BEGIN CERT"
+_CERTIFICATE_MARKER = b"BEGIN CERT"
 
 
 def parse_certificates(text: bytes, where: str) -> tuple[Certificate, ...]:
@@ -172,11 +174,11 @@ def parse_certificates(text: bytes, where: str) -> tuple[Certificate, ...]:
             return tuple(map(Certificate, x509.load_pem_x509_certificates(text)))
         return (Certificate(x509.load_der_x509_certificate(text)),)
     except DAMAGED as error:
-        what = "damaged certificate" if _CERTIFICATE in text else "no certificate found"
-        if _CERTIFICATE not in text and b"PRIVATE KEY" in text:
-            what = "contains a private key, but no certificate"
+        fault = "damaged certificate" if _CERTIFICATE_MARKER in text else "no certificate found"
+        if _CERTIFICATE_MARKER not in text and b"PRIVATE KEY" in text:
+            fault = "contains a private key, but no certificate"
         reason = re.split(r"\n|, see http|\. See ", str(error))[0]
-        raise DataError(f"{where}: {what} ({reason.rstrip('.'):.200})") from None
+        raise DataError(f"{where}: {fault} ({reason.rstrip('.'):.200})") from None
 
 
 def parse_key(text: bytes, where: str) -> Any:
@@ -189,8 +191,8 @@ def parse_key(text: bytes, where: str) -> Any:
             hint=f"openssl pkey -in {quote(str(where))} -out PLAIN_KEY; chmod 600 PLAIN_KEY",
         ) from None
     except (ValueError, UnsupportedAlgorithm):
-        what = "contains a certificate, but no private key" if _CERTIFICATE in text else ""
-        raise DataError(f"{where}: {what or 'no private key in PEM format found'}") from None
+        fault = "contains a certificate, but no private key" if _CERTIFICATE_MARKER in text else ""
+        raise DataError(f"{where}: {fault or 'no private key in PEM format found'}") from None
 
 
 def is_key_of(key: Any, certificate: Certificate) -> bool:
@@ -207,34 +209,33 @@ def key_to_pem(key: Any) -> bytes:
 # --- faults ---
 #
 # `ssl` only reports that a certificate is bad. People want to know which one, what is wrong with
-# it, and what to do. So everything that the certificates alone show is judged here, in one
-# sentence that both ends can log. `ssl` is left with signatures and chains.
+# it, and what to do. So everything that the certificates alone show is checked here, in one
+# sentence that both ends can log. `ssl` checks only signatures and chains.
 
 CHAIN_MAX = 8  # certificates from a leaf to its root
 
 
-def _format(at: datetime) -> str:
+def _format_time(at: datetime) -> str:
     return f"{at:%Y-%m-%d %H:%M} UTC"
 
 
-def _length(span: timedelta) -> str:
+def _format_span(span: timedelta) -> str:
     seconds = span.total_seconds()
     return f"{seconds / 86_400:.0f} d" if seconds >= 86_400 else format_duration(max(seconds, 1.0))
 
 
 def time_fault(certificate: Certificate, now: datetime, soon_days: float = 0) -> str:
-    """Describe what is wrong with a certificate's validity period, as the end of a sentence about
-    it.
+    """Describe what is wrong with a certificate's validity period, such as "expired at ...".
 
     Returns "" if the certificate is valid and does not expire within `soon_days` days.
     """
     begins, ends = certificate.begins, certificate.ends
     if now > ends:
-        return f"expired at {_format(ends)}, {_length(now - ends)} ago"
+        return f"expired at {_format_time(ends)}, {_format_span(now - ends)} ago"
     if now < begins:
-        return f"is not valid before {_format(begins)}, {_length(begins - now)} from now"
+        return f"is not valid before {_format_time(begins)}, {_format_span(begins - now)} from now"
     if ends - now <= timedelta(days=soon_days):
-        return f"expires at {_format(ends)}, in {_length(ends - now)}"
+        return f"expires at {_format_time(ends)}, in {_format_span(ends - now)}"
     return ""
 
 
@@ -244,23 +245,23 @@ def chain_fault(chain: Sequence[Certificate], now: datetime) -> str:
     Both ends can log the sentence. Returns "" if all certificates are valid now.
     """
     subject = chain[0].subject
-    for each in chain:
-        if not (fault := time_fault(each, now)):
+    for certificate in chain:
+        if not (fault := time_fault(certificate, now)):
             continue
         what = "the certificate"
         remedy = f"renew it there (scuttled cert issue {subject} --renew), then scuttled reload"
-        if each is not chain[0]:
+        if certificate is not chain[0]:
             what = f"in the chain of '{subject}', the CA"
             remedy = "renew that CA and the certificates that it issued"
-        if now < each.begins:
+        if now < certificate.begins:
             remedy = "check the clocks of both nodes and of the CA"
-        return f"{what} {each.description}, {fault}: {remedy}"
+        return f"{what} {certificate.description}, {fault}: {remedy}"
     return ""
 
 
 def name_fault(leaf: Certificate, name: str) -> str:
     """Describe why the certificate `leaf` does not match `name`. Returns "" if it does."""
-    if leaf.is_for(name):
+    if leaf.is_valid_for(name):
         return ""
     names = ", ".join(leaf.names) or "no name"
     return (
@@ -277,17 +278,18 @@ def path_to_ca(
     Intermediate CAs may be in `chain` or in `ca`. Returns None if no path of at most CHAIN_MAX
     certificates exists.
     """
-    roots = [each for each in ca if each.is_root]
-    between = [each for each in (*chain[1:], *ca) if each.is_ca and not each.is_root]
+    roots = [cert for cert in ca if cert.is_root]
+    intermediates = [cert for cert in (*chain[1:], *ca) if cert.is_ca and not cert.is_root]
     path = [chain[0]]
     while len(path) < CHAIN_MAX:
         for root in roots:
             if path[-1].is_signed_by(root):
                 return (*path, root)
-        above = next((b for b in between if b not in path and path[-1].is_signed_by(b)), None)
-        if above is None:
+        unused = (cert for cert in intermediates if cert not in path)
+        issuer = next((cert for cert in unused if path[-1].is_signed_by(cert)), None)
+        if issuer is None:
             return None
-        path.append(above)
+        path.append(issuer)
     return None
 
 
@@ -310,20 +312,24 @@ def _issue(
     Without an `issuer` it is a root. A CA can issue certificates of nodes, but not of other CAs.
     The serial number is random unless it is given.
     """
-    named = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject)])
+    subject_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject)])
     begins, ends = (at.replace(microsecond=0) for at in validity)
     usage = x509.KeyUsage(
         digital_signature=not is_ca,
         key_cert_sign=is_ca,
         crl_sign=is_ca,
-        **dict.fromkeys(("content_commitment", "key_encipherment", "data_encipherment"), False),
-        **dict.fromkeys(("key_agreement", "encipher_only", "decipher_only"), False),
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
     )
     authority = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
-    built = (
+    builder = (
         x509.CertificateBuilder()
-        .subject_name(named)
-        .issuer_name(issuer or named)
+        .subject_name(subject_name)
+        .issuer_name(issuer or subject_name)
         .public_key(key)
         .serial_number(serial or x509.random_serial_number())
         .not_valid_before(begins)
@@ -334,18 +340,18 @@ def _issue(
         .add_extension(authority, critical=False)
     )
     if not is_ca:
-        built = built.add_extension(x509.ExtendedKeyUsage(NODE_USES.values()), critical=False)
+        builder = builder.add_extension(x509.ExtendedKeyUsage(NODE_USES.values()), critical=False)
     if names:
-        built = built.add_extension(x509.SubjectAlternativeName(names), critical=False)
+        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
     # Ed25519 and Ed448 have a built-in digest and accept no other.
-    digests = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    return Certificate(built.sign(signer, None if digests else SHA256()))
+    has_own_digest = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    return Certificate(builder.sign(signer, None if has_own_digest else SHA256()))
 
 
 # --- the CA of `scuttled cert`: ECDSA on P-256, which every TLS library supports ---
 
 # Certificates are valid from a day before they are made, for peers whose clocks are behind.
-BACK = timedelta(days=1)
+BACKDATE = timedelta(days=1)
 NAME_CHARS_MAX = 64  # limit for common names (X.520)
 
 _HOST = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]*)(\.[A-Za-z0-9_][A-Za-z0-9_-]*)*\.?")
@@ -362,9 +368,9 @@ class Issued(NamedTuple):
 def make_ca(name: str, days: int, now: datetime) -> Issued:
     """Create a root CA. Raises UsageError."""
     key = ec.generate_private_key(ec.SECP256R1())
-    validity = now - BACK, now + timedelta(days=days)
-    made = _issue(_checked(name), key.public_key(), None, key, validity, is_ca=True)
-    return Issued(made, key_to_pem(key))
+    validity = now - BACKDATE, now + timedelta(days=days)
+    certificate = _issue(_check_name(name), key.public_key(), None, key, validity, is_ca=True)
+    return Issued(certificate, key_to_pem(key))
 
 
 def issue(
@@ -380,13 +386,13 @@ def issue(
 
     It expires after `days`, or with its CA if that is earlier. Raises UsageError.
     """
-    names = [general_name(each) for each in dict.fromkeys((name, *others))]
+    names = [general_name(text) for text in dict.fromkeys((name, *others))]
     key_pem = key_pem or key_to_pem(ec.generate_private_key(ec.SECP256R1()))
     public: Any = load_pem_private_key(key_pem, None).public_key()
     signer = load_pem_private_key(ca.key_pem, None)
-    validity = now - BACK, min(now + timedelta(days=days), ca.certificate.ends)
+    validity = now - BACKDATE, min(now + timedelta(days=days), ca.certificate.ends)
     issuer = ca.certificate.x509.subject
-    issued = _issue(_checked(name), public, issuer, signer, validity, names=names)
+    issued = _issue(_check_name(name), public, issuer, signer, validity, names=names)
     return Issued(issued, key_pem)
 
 
@@ -408,7 +414,7 @@ def general_name(name: str) -> x509.GeneralName:
     raise UsageError(f"{name!r} is not a host name or an IP address", hint=hint)
 
 
-def _checked(name: str) -> str:
+def _check_name(name: str) -> str:
     if not 0 < len(name) <= NAME_CHARS_MAX or not name.isprintable():
         raise UsageError(
             f"invalid name {name!r:.100} for a certificate "
@@ -421,12 +427,12 @@ def _checked(name: str) -> str:
 #
 # `ssl` can neither ask for nor accept a certificate without an issuer, and nodes that meet for
 # the first time have none in common. So all these certificates have one issuer, whose private key
-# is below for everybody to read: being signed by it means nothing, and is not meant to. It can't
-# issue other authorities, so it can't be used to imitate a real PKI.
+# is below for everybody to read: its signature proves nothing, by design. It can't issue other
+# authorities, so it can't be used to imitate a real PKI.
 #
-# They never expire: a node whose clock is years off must get that reason, not a failed handshake.
+# They never expire: a wrong clock has to be reported as such, and not as a failed handshake.
 
-_ALWAYS = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+_FOREVER = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 _ISSUER = "scuttled nodes: proves nothing"
 _ISSUER_KEY = ed25519.Ed25519PrivateKey.from_private_bytes(
     blake2b(_ISSUER.encode(), digest_size=32).digest()
@@ -437,7 +443,7 @@ _ISSUER_KEY = ed25519.Ed25519PrivateKey.from_private_bytes(
 def common_issuer() -> Certificate:
     """Return the common issuer, which is the same on every machine."""
     key = _ISSUER_KEY
-    return _issue(_ISSUER, key.public_key(), None, key, _ALWAYS, is_ca=True, serial=1)
+    return _issue(_ISSUER, key.public_key(), None, key, _FOREVER, is_ca=True, serial=1)
 
 
 def key_of_certificate(der: bytes) -> bytes:
@@ -445,21 +451,21 @@ def key_of_certificate(der: bytes) -> bytes:
 
     Returns b"" for a certificate of any other issuer.
     """
-    found = x509.load_der_x509_certificate(der)
+    certificate = x509.load_der_x509_certificate(der)
     try:
-        found.verify_directly_issued_by(common_issuer().x509)
+        certificate.verify_directly_issued_by(common_issuer().x509)
     except (ValueError, TypeError, InvalidSignature):
         return b""
-    key = found.public_key()
+    key = certificate.public_key()
     return key.public_bytes_raw() if isinstance(key, ed25519.Ed25519PublicKey) else b""
 
 
-def own_pem(seed: bytes) -> bytes:
+def node_pem(seed: bytes) -> bytes:
     """Return the private key of `seed` and its certificate, as PEM."""
     private = ed25519.Ed25519PrivateKey.from_private_bytes(seed)
     public = private.public_key()
     subject = public.public_bytes_raw().hex()
     serial = int.from_bytes(x509.SubjectKeyIdentifier.from_public_key(public).digest[:8], "big") | 1
     issuer = common_issuer().x509.subject
-    made = _issue(subject, public, issuer, _ISSUER_KEY, _ALWAYS, serial=serial)
-    return key_to_pem(private) + made.pem
+    certificate = _issue(subject, public, issuer, _ISSUER_KEY, _FOREVER, serial=serial)
+    return key_to_pem(private) + certificate.pem

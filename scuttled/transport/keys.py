@@ -49,7 +49,7 @@ def check_with_ed25519() -> Check:
     return check
 
 
-def make_seal(seed: bytes) -> Signer:
+def make_signer(seed: bytes) -> Signer:
     """Return a signer with the key of `seed`. Raises Unavailable."""
     private = _ed25519().Ed25519PrivateKey.from_private_bytes(seed)
     return Signer(private.public_key().public_bytes_raw(), private.sign)
@@ -57,7 +57,7 @@ def make_seal(seed: bytes) -> Signer:
 
 def make_keyring(seed: bytes) -> Keyring:
     """Return a keyring that signs with the key of `seed`, and checks. Raises Unavailable."""
-    return Keyring(make_seal(seed), check_with_ed25519())
+    return Keyring(make_signer(seed), check_with_ed25519())
 
 
 def read_key(directory: Path) -> bytes | None:
@@ -68,15 +68,15 @@ def read_key(directory: Path) -> bytes | None:
     path = directory / FILE
     if (text := read_text(path)) is None:
         return None
-    digits, _, check = text.strip().partition(" ")
-    is_old = not check
+    digits, _, checksum = text.strip().partition(" ")
+    is_old = not checksum
     if is_old:
-        check = (read_text(directory / OLD_CHECK_FILE) or "").strip()
+        checksum = (read_text(directory / OLD_CHECK_FILE) or "").strip()
     try:
         seed = bytes.fromhex(digits)
     except ValueError:
         seed = b""
-    if len(seed) != SEED_BYTES or check not in ("", _check(seed)):
+    if len(seed) != SEED_BYTES or checksum not in ("", _checksum(seed)):
         raise StorageError(
             f"{path} is damaged: it does not contain a key and its checksum",
             hint="restore it from a backup; or remove it, and join again as another node",
@@ -93,7 +93,7 @@ def write_key(directory: Path, seed: bytes) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         with replacing(path, directory / f"{FILE}.new", mode=0o600) as file:
-            file.write(f"{seed.hex()} {_check(seed)}\n".encode())
+            file.write(f"{seed.hex()} {_checksum(seed)}\n".encode())
         # Without this, a power cut could lose the key, and the node would start again as a
         # different one.
         sync_folder(directory)
@@ -102,7 +102,7 @@ def write_key(directory: Path, seed: bytes) -> None:
         raise StorageError(f"can't write {path}: {error.strerror}") from error
 
 
-def _check(seed: bytes) -> str:
+def _checksum(seed: bytes) -> str:
     return f"{crc32(seed):08x}"
 
 
@@ -125,4 +125,4 @@ def signing_author(seed: bytes | None = None, trust: Collection[str] = ()) -> Au
         raise UsageError(
             f"invalid trust {trust!r:.80}: expected node ids of 16 hexadecimal digits"
         ) from None
-    return new_author(make_seal(seed), Verifier(check_with_ed25519(), nodes))
+    return new_author(make_signer(seed), Verifier(check_with_ed25519(), nodes))

@@ -47,7 +47,7 @@ class Pki:
     @property
     def chain_pem(self) -> bytes:
         """The node's private key and its certificates, or b"" without any."""
-        return self.key_pem + b"".join(each.pem for each in self.chain)
+        return self.key_pem + b"".join(cert.pem for cert in self.chain)
 
     @property
     def renewal(self) -> str:
@@ -61,27 +61,27 @@ class Pki:
     def warnings(self, wall_ms: int) -> list[str]:
         """Describe why peers reject these certificates at that time, or will do so soon.
 
-        The daemon runs all the same, and waits for better ones.
+        The daemon runs anyway, since they can be replaced by a reload.
         """
         from scuttled.transport.certificates import path_to_ca, time_fault
 
         now = datetime.fromtimestamp(wall_ms / 1000, UTC)
-        found = [
-            f"the CA {each.description}: {fault}"
-            for each in self.ca
-            if (fault := time_fault(each, now, SOON_DAYS))
+        warnings = [
+            f"the CA {ca.description}: {fault}"
+            for ca in self.ca
+            if (fault := time_fault(ca, now, SOON_DAYS))
         ]
         if self.leaf is not None:
             about = f"{self.cert_path}: the certificate {self.leaf.description}"
             if fault := time_fault(self.leaf, now, SOON_DAYS):
-                found.append(f"{about} {fault}")
+                warnings.append(f"{about} {fault}")
             if not path_to_ca(self.chain, self.ca):
-                roots = ", ".join(f"'{each.subject}'" for each in self.ca)
-                found.append(
+                roots = ", ".join(f"'{ca.subject}'" for ca in self.ca)
+                warnings.append(
                     f"{about}, has no chain to a CA in tls.ca ({roots}): append the intermediate "
                     "certificates to that file"
                 )
-        return found
+        return warnings
 
 
 def read_pki(
@@ -111,13 +111,13 @@ def read_pki(
 
     path = place_of(ca, "tls.ca", environ)
     roots = _read("ca", path, certificates.parse_certificates)
-    for each in roots:
-        if not each.is_ca:
+    for root in roots:
+        if not root.is_ca:
             raise ConfigError(
-                f"tls.ca: the certificate in {path} is not that of a CA: {each.description}",
+                f"tls.ca: the certificate in {path} is not that of a CA: {root.description}",
                 hint="set tls.ca to the certificate of the CA: scuttled cert show FILE",
             )
-    if not any(each.is_root for each in roots):
+    if not any(root.is_root for root in roots):
         raise ConfigError(
             f"tls.ca: no root certificate in {path}, only {roots[0].description}",
             hint="add the root certificate to that file",
@@ -153,15 +153,15 @@ def read_pki(
     return Pki(roots, chain, certificates.key_to_pem(private), path, verify_names)
 
 
-def place_of(named: str, setting: str, environ: Mapping[str, str]) -> str:
+def place_of(value: str, setting: str, environ: Mapping[str, str]) -> str:
     """Return the path of a setting, which may be `credential:NAME`. Raises ConfigError."""
-    if not named.startswith(CREDENTIAL):
-        return named
-    name = named.removeprefix(CREDENTIAL)
+    if not value.startswith(CREDENTIAL):
+        return value
+    name = value.removeprefix(CREDENTIAL)
     directory = environ.get(CREDENTIALS_DIRECTORY)
     if not directory:
         raise ConfigError(
-            f"{setting}: can't read {named}: systemd passed no credentials "
+            f"{setting}: can't read {value}: systemd passed no credentials "
             f"(${CREDENTIALS_DIRECTORY} is not set)",
             hint=f"set LoadCredential={name}:/PATH/TO/FILE in the unit, or use a path instead",
         )

@@ -48,7 +48,7 @@ WILDCARD_HOST = "::"
 # Threads that wait for the resolver. They are limited separately from those that write to disk.
 LOOK_UPS_MAX = 32
 
-_look_ups: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("look_ups")
+_look_up_limiter: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("look_ups")
 
 
 async def open_listeners(text: str) -> list[trio.SocketListener]:
@@ -69,12 +69,12 @@ async def open_listeners(text: str) -> list[trio.SocketListener]:
         if address.host == WILDCARD_HOST:  # that is IPv6: listen at the same port by IPv4, too
             port = listeners[0].socket.getsockname()[1]
             try:
-                also = await trio.open_tcp_listeners(port, host="0.0.0.0", backlog=BACKLOG)  # noqa: S104
+                ipv4 = await trio.open_tcp_listeners(port, host="0.0.0.0", backlog=BACKLOG)  # noqa: S104
             except OSError as error:
                 if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                     raise
             else:
-                listeners += also
+                listeners += ipv4
     except OSError as error:
         for listener in listeners:
             await listener.aclose()
@@ -83,8 +83,8 @@ async def open_listeners(text: str) -> list[trio.SocketListener]:
             hint = "scuttled status, to see if another daemon runs here; "
             hint += "or choose another --listen ADDR"
         elif error.errno == errno.EADDRNOTAVAIL:  # it may belong to a NAT in front of this machine
-            mine = ", ".join(own_addresses()) or "(none)"
-            hint = f"--listen 0.0.0.0 --advertise ADDR; this machine has the addresses {mine}"
+            own = ", ".join(own_addresses()) or "(none)"
+            hint = f"--listen 0.0.0.0 --advertise ADDR; this machine has the addresses {own}"
         message = f"can't listen on {text}: {error.strerror or error}"
         raise CantCreate(message, hint=hint) from error
     return listeners
@@ -102,22 +102,22 @@ async def look_up(text: str) -> list[str]:
     # A thread that outlives its run of the event loop never releases its place, so each run has
     # a separate limiter.
     try:
-        limiter = _look_ups.get()
+        limiter = _look_up_limiter.get()
     except LookupError:
         limiter = trio.CapacityLimiter(LOOK_UPS_MAX)
-        _look_ups.set(limiter)
-    ask = partial(socket.getaddrinfo, address.host, address.port, type=socket.SOCK_STREAM)
+        _look_up_limiter.set(limiter)
+    resolve = partial(socket.getaddrinfo, address.host, address.port, type=socket.SOCK_STREAM)
     try:
-        found = await in_thread(ask, limiter=limiter)
+        results = await in_thread(resolve, limiter=limiter)
     except UnicodeError as error:
         raise ConfigError(f"invalid host name {address.host!r}") from error
-    return list(dict.fromkeys(_numeric(where) for *_, where in found))
+    return list(dict.fromkeys(_format_sockaddr(sockaddr) for *_, sockaddr in results))
 
 
-def _numeric(where: tuple[Any, ...]) -> str:
-    """Format a socket's address. That of a link-local one includes the interface."""
-    host, port = where[:2]
-    scope = where[3] if len(where) > 3 else 0
+def _format_sockaddr(sockaddr: tuple[Any, ...]) -> str:
+    """Format a socket address. A link-local one includes its interface."""
+    host, port = sockaddr[:2]
+    scope = sockaddr[3] if len(sockaddr) > 3 else 0
     if scope and "%" not in host:
         host = f"{host}%{scope}"
     return str(Address(host, port))
@@ -141,9 +141,9 @@ async def dial(text: str, *, insecure: bool) -> trio.SocketStream:
     connecting.
     """
     failure: OSError | ConfigError = OSError(f"no address found for {text}")
-    for found in await look_up(text):
+    for address in await look_up(text):
         try:
-            return await _dial_one(parse_address(found), insecure=insecure)
+            return await _dial_one(parse_address(address), insecure=insecure)
         except (OSError, ConfigError) as error:
             failure = error
     raise failure
@@ -222,8 +222,8 @@ def ends_of(stream: trio.abc.Stream, dialled: str = "") -> Ends:
         return Ends("", "", dialled)
     if not all(isinstance(name, tuple) for name in names):
         return Ends()  # Unix sockets
-    (there, port), (here, _) = (name[:2] for name in names)
-    return Ends(str(Address(str(to_ip(there)), port)), str(to_ip(here)), dialled)
+    (remote, port), (local, _) = (name[:2] for name in names)
+    return Ends(str(Address(str(to_ip(remote)), port)), str(to_ip(local)), dialled)
 
 
 def bytes_unread(stream: trio.abc.Stream) -> int:
@@ -272,22 +272,25 @@ logger = logging.getLogger(__name__)
 POLL_S = 5.0  # between checks whether the socket still exists
 
 _CREDENTIALS = struct.Struct("3i")  # struct ucred: pid, uid, gid
-_UNKNOWN = (-1, 65534)
+_UNKNOWN_UIDS = (-1, 65534)
 
 
 class ControlListener(trio.abc.Listener[trio.SocketStream]):
     """Listener that creates its socket again if something removes it, and removes it at the end."""
 
     def __init__(self, path: str, mode: int, group: str) -> None:
-        """Listen at `path`, where no other daemon does. Without a `group`, the socket keeps its
-        default one. Raises CantCreate, or ConfigError for an unknown group."""
+        """Listen at `path`, unless another daemon does.
+
+        Without a `group`, the socket keeps its default one. Raises CantCreate, or ConfigError for
+        an unknown group.
+        """
         self._path = path
         self._mode = mode
         try:
             self._gid = grp.getgrnam(group).gr_gid if group else -1
         except KeyError:
             raise ConfigError(f"[control] group: there is no group '{group}'") from None
-        self._failed = False
+        self._failed = False  # the last attempt to create the socket again has failed
         self._listen()
 
     def _listen(self) -> None:
@@ -300,10 +303,10 @@ class ControlListener(trio.abc.Listener[trio.SocketStream]):
                 "whose directory does not exist",
                 hint="remove the link, or choose another --socket PATH",
             )
-        sock, self._inode = _bound(self._target, self._mode, self._gid)
+        sock, self._inode = _bind_control_socket(self._target, self._mode, self._gid)
         self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
 
-    def _is_there(self) -> bool:
+    def _socket_exists(self) -> bool:
         try:
             return os.stat(self._target).st_ino == self._inode
         except OSError:
@@ -313,9 +316,9 @@ class ControlListener(trio.abc.Listener[trio.SocketStream]):
         while True:
             with trio.move_on_after(POLL_S):
                 return await self._listener.accept()
-            if self._is_there():
+            if self._socket_exists():
                 continue
-            before = self._listener
+            previous = self._listener
             try:
                 self._listen()
             except CantCreate as error:  # tried again at the next check
@@ -325,10 +328,10 @@ class ControlListener(trio.abc.Listener[trio.SocketStream]):
             else:
                 logger.warning("control socket %s was removed: created it again", self._path)
                 self._failed = False
-                await before.aclose()
+                await previous.aclose()
 
     async def aclose(self) -> None:
-        if self._is_there():
+        if self._socket_exists():
             with suppress(FileNotFoundError):  # it has just been removed
                 os.unlink(self._target)
         await self._listener.aclose()
@@ -337,17 +340,17 @@ class ControlListener(trio.abc.Listener[trio.SocketStream]):
 def caller_uid(stream: trio.abc.Stream) -> int | None:
     """Return the user at the other end of a Unix socket, or None if the kernel does not know it.
 
-    In a user namespace, all users that are unknown there have the id 65534, so that is no user,
-    either.
+    In a user namespace, all users that are unknown there have the id 65534, so that id is
+    treated as unknown, too.
     """
     if not isinstance(stream, trio.SocketStream) or stream.socket.family != socket.AF_UNIX:
         return None
     try:
-        found = stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        ucred = stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     except OSError:
         return None
-    uid: int = _CREDENTIALS.unpack(found)[1]
-    return None if uid in _UNKNOWN else uid
+    uid: int = _CREDENTIALS.unpack(ucred)[1]
+    return None if uid in _UNKNOWN_UIDS else uid
 
 
 def uid_of(user: str) -> int:
@@ -367,17 +370,17 @@ def uid_of(user: str) -> int:
     return uid
 
 
-def _bound(path: str, mode: int, gid: int) -> tuple[socket.socket, int]:
+def _bind_control_socket(path: str, mode: int, gid: int) -> tuple[socket.socket, int]:
     """Return a socket that listens at `path`, and the inode of its file. Raises CantCreate."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         os.makedirs(os.path.dirname(path) or ".", mode=0o750, exist_ok=True)
-        _clear(path)
-        before = os.umask(0o177)  # so that others can't connect before chmod
+        _remove_stale_socket(path)
+        umask = os.umask(0o177)  # so that others can't connect before chmod
         try:
             sock.bind(path)
         finally:
-            os.umask(before)
+            os.umask(umask)
         if gid >= 0:
             os.chown(path, -1, gid)
         os.chmod(path, mode)
@@ -395,15 +398,15 @@ def _bound(path: str, mode: int, gid: int) -> tuple[socket.socket, int]:
                 "the daemon's user must be in that group; as a service, use scuttled.socket or the "
                 "drop-in control-group.conf"
             )
-        why = error.strerror or str(error)
-        raise CantCreate(f"can't create control socket {path}: {why}", hint=hint) from error
+        reason = error.strerror or str(error)
+        raise CantCreate(f"can't create control socket {path}: {reason}", hint=hint) from error
     except CantCreate:
         sock.close()
         raise
     return sock, inode
 
 
-def _clear(path: str) -> None:
+def _remove_stale_socket(path: str) -> None:
     """Remove a stale socket at `path`. Raises CantCreate if it is in use, or is something else."""
     try:
         if not stat.S_ISSOCK(os.stat(path).st_mode):

@@ -5,9 +5,9 @@ the peer has the private key of the certificate it shows. Whether that key may j
 the handshake, by the node (see trust/trust).
 
 With `[tls]` a node shows a certificate of its PKI to peers that accept such certificates, and
-accepts those of its CA besides the others. The root of a chain is checked again after `ssl`.
+also accepts those of its CA. The root of a chain is checked again after `ssl`.
 
-Sessions are not resumed, and there is no early data: a recorded handshake opens nothing.
+Sessions are not resumed, and there is no early data: a recorded handshake can't be replayed.
 """
 
 import os
@@ -32,8 +32,8 @@ from scuttled.transport.pki import Pki
 
 ALPN = "scuttled/1"
 # The server name (SNI) by which a dialling node says that it accepts certificates of a PKI.
-PKI_ASKED = "pki.scuttled"
-_NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME: `_channel` checks the times
+PKI_SERVER_NAME = "pki.scuttled"
+_NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME: `_verify_peer` checks the times
 _DER = 2  # _ssl.ENCODING_DER
 
 
@@ -47,33 +47,35 @@ class Contexts:
 
     def __init__(self, seed: bytes, pki: Pki | None) -> None:
         """Create the contexts. Raises Unavailable, ConfigError."""
-        from scuttled.transport.certificates import own_pem
+        from scuttled.transport.certificates import node_pem
 
-        own = own_pem(seed)
+        own_pem = node_pem(seed)
         self.pki = pki
-        self.listening = _context(ssl.PROTOCOL_TLS_SERVER, own, pki)
-        self.dialling_by_key = _context(ssl.PROTOCOL_TLS_CLIENT, own, None)
+        self.listening = _make_context(ssl.PROTOCOL_TLS_SERVER, own_pem, pki)
+        self.dialling_by_key = _make_context(ssl.PROTOCOL_TLS_CLIENT, own_pem, None)
         self.dialling = self.dialling_by_key
         # The contexts that show the certificate of the PKI, and its digest.
-        self.certified: tuple[ssl.SSLContext, ...] = ()
+        self.with_certificate: tuple[ssl.SSLContext, ...] = ()
         self.digest = b""
         if pki is None:
             return
-        self.dialling = _context(ssl.PROTOCOL_TLS_CLIENT, pki.chain_pem or own, pki)
+        self.dialling = _make_context(ssl.PROTOCOL_TLS_CLIENT, pki.chain_pem or own_pem, pki)
         if pki.leaf is not None:
-            by_certificate = _context(ssl.PROTOCOL_TLS_SERVER, pki.chain_pem, pki)
-            self.certified = self.dialling, by_certificate
+            by_certificate = _make_context(ssl.PROTOCOL_TLS_SERVER, pki.chain_pem, pki)
+            self.with_certificate = self.dialling, by_certificate
             self.digest = sha256(pki.leaf.der).digest()
 
-            def choose(made: ssl.SSLObject, name: str | None, first: ssl.SSLContext) -> None:
-                if name == PKI_ASKED:
-                    made.context = by_certificate
+            def choose_context(
+                connection: ssl.SSLObject, name: str | None, initial: ssl.SSLContext
+            ) -> None:
+                if name == PKI_SERVER_NAME:
+                    connection.context = by_certificate
 
-            self.listening.sni_callback = choose
+            self.listening.sni_callback = choose_context
 
 
-def _context(protocol: Any, shown: bytes, pki: Pki | None) -> ssl.SSLContext:
-    """Create a context that shows the key and certificates in `shown`, as PEM.
+def _make_context(protocol: Any, pem: bytes, pki: Pki | None) -> ssl.SSLContext:
+    """Create a context that shows the key and certificates in `pem`, as PEM.
 
     Raises ConfigError if `ssl` rejects the certificates.
     """
@@ -90,8 +92,8 @@ def _context(protocol: Any, shown: bytes, pki: Pki | None) -> ssl.SSLContext:
     try:
         if pki is not None:
             context.verify_flags |= _NO_CHECK_TIME
-            context.load_verify_locations(cadata=b"".join(each.pem for each in pki.ca).decode())
-        with _as_file(shown) as path:
+            context.load_verify_locations(cadata=b"".join(cert.pem for cert in pki.ca).decode())
+        with _as_file(pem) as path:
             context.load_cert_chain(path)
     except ssl.SSLError as error:
         where = pki.cert_path if pki is not None and pki.cert_path else "tls.ca"
@@ -120,8 +122,8 @@ def _as_file(text: bytes) -> Iterator[str]:
     """
     in_memory = os.path.isdir("/proc/self/fd")
     # A temporary file is readable by its owner only.
-    made = open(os.memfd_create("scuttled"), "wb") if in_memory else tempfile.NamedTemporaryFile()
-    with made as file:
+    opened = open(os.memfd_create("scuttled"), "wb") if in_memory else tempfile.NamedTemporaryFile()
+    with opened as file:
         file.write(text)
         file.flush()
         yield f"/proc/self/fd/{file.fileno()}" if in_memory else str(file.name)
@@ -131,15 +133,15 @@ def _as_file(text: bytes) -> Iterator[str]:
 
 HANDSHAKE_BYTES_MAX = 16 << 10  # limit for a peer that has not proven a key yet
 RECORD_BYTES_MAX = 16 << 10  # content of a TLS record
-_RECORDS = range(20, 24)  # the first byte of each TLS record
+_RECORD_TYPES = range(20, 24)  # the first byte of each TLS record
 
 
 class TlsTransport(trio.abc.Stream):
-    """The stream below TLS, which takes little data until the peer is authenticated.
+    """The stream below TLS. It limits what a peer may send until it is authenticated.
 
-    It is also the SSL context of trio's SSLStream, to have the connection that this creates: trio
-    gives no access to its chain, and does not send the alert that tells the peer why a handshake
-    failed.
+    It also poses as the SSL context of trio's SSLStream, to get hold of the SSLObject (`wrap_bio`):
+    trio gives no access to its chain, and does not send the alert that tells the peer why a
+    handshake failed.
 
     After the handshake, links decrypt data here and receive it without trio. Code that can't wait
     (see `InlineBatch`) also encrypts data here and sends it without trio. The order of records is
@@ -155,7 +157,7 @@ class TlsTransport(trio.abc.Stream):
         self.incoming = ssl.MemoryBIO()  # what it has to decrypt
         self.outgoing = ssl.MemoryBIO()  # what it has encrypted
         # Bytes that the peer may still send before the handshake ends; None after it.
-        self._left: int | None = HANDSHAKE_BYTES_MAX
+        self._handshake_bytes_left: int | None = HANDSHAKE_BYTES_MAX
         self.speaks_tls = True  # False if the peer has begun with anything else
         self._is_sending = False
         self._has_sent = False  # trio has sent data of ours since the handshake
@@ -163,36 +165,36 @@ class TlsTransport(trio.abc.Stream):
         self.rest = b""
 
     def wrap_bio(
-        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **how: Any
+        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **options: Any
     ) -> ssl.SSLObject:
         """Create the connection, as SSLContext does."""
         self.incoming = incoming
         self.outgoing = outgoing
-        self.tls = self._context.wrap_bio(incoming, outgoing, **how)
+        self.tls = self._context.wrap_bio(incoming, outgoing, **options)
         return cast(ssl.SSLObject, self.tls)
 
     def chain(self) -> list[bytes]:
         """Return the chain by which the peer's certificate was verified, as DER, the root last."""
         if sys.version_info >= (3, 13):
             return list(self.tls.get_verified_chain())
-        return [each.public_bytes(_DER) for each in self.tls._sslobj.get_verified_chain() or ()]
+        return [cert.public_bytes(_DER) for cert in self.tls._sslobj.get_verified_chain() or ()]
 
-    def open(self) -> None:
+    def end_handshake(self) -> None:
         """Remove the limit, because the handshake is complete."""
-        self._left = None
+        self._handshake_bytes_left = None
 
     @property
-    def is_exceeded(self) -> bool:
+    def is_over_limit(self) -> bool:
         """Whether the peer has sent more than any handshake takes."""
-        return self._left is not None and self._left < 0
+        return self._handshake_bytes_left is not None and self._handshake_bytes_left < 0
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         data = await self.stream.receive_some(max_bytes)
-        if self._left is not None:
-            if self._left == HANDSHAKE_BYTES_MAX and data:
-                self.speaks_tls = data[0] in _RECORDS
-            self._left -= len(data)
-            if self.is_exceeded:
+        if self._handshake_bytes_left is not None:
+            if self._handshake_bytes_left == HANDSHAKE_BYTES_MAX and data:
+                self.speaks_tls = data[0] in _RECORD_TYPES
+            self._handshake_bytes_left -= len(data)
+            if self.is_over_limit:
                 raise trio.BrokenResourceError("more than a handshake")
         return data
 
@@ -204,7 +206,7 @@ class TlsTransport(trio.abc.Stream):
         # If this fails or is cancelled, the stream is unusable, and `_is_sending` stays True.
         await self.stream.send_all(data)
         self._is_sending = False
-        self._has_sent = self._left is None
+        self._has_sent = self._handshake_bytes_left is None
 
     def can_encrypt(self) -> bool:
         """Return whether `encrypt` would keep the order of records."""
@@ -262,8 +264,8 @@ class TlsTransport(trio.abc.Stream):
 def transport_of(stream: trio.abc.Stream) -> trio.abc.Stream:
     """Return the stream below TLS, or the stream itself if it has none."""
     if isinstance(stream, trio.SSLStream):
-        below: trio.abc.Stream = stream.transport_stream
-        return below.stream if isinstance(below, TlsTransport) else below
+        transport: trio.abc.Stream = stream.transport_stream
+        return transport.stream if isinstance(transport, TlsTransport) else transport
     return stream
 
 
@@ -271,8 +273,8 @@ def transport_of(stream: trio.abc.Stream) -> trio.abc.Stream:
 
 CERTIFICATE_HINT = "scuttled cert check, on both machines"
 
-_FOREIGN = (2, 18, 19, 20, 21)  # X509_V_ERR_*: the store does not contain its issuer
-_FAULTS = {
+_UNKNOWN_ISSUER_CODES = (2, 18, 19, 20, 21)  # X509_V_ERR_*: the store does not contain its issuer
+_VERIFY_FAULTS = {
     7: "it was not signed by the CA that it names",
     24: "a certificate in its chain is not that of a CA",
     25: "a CA in its chain may not issue certificates for other CAs",
@@ -336,7 +338,7 @@ class Credentials:
 
         def adopt() -> None:
             self.pki = pki
-            self.renew(self._seed)  # which may be another one by now
+            self.renew(self._seed)  # the node may have another key by now
 
         return adopt
 
@@ -357,41 +359,42 @@ class Credentials:
         if the peer does not speak TLS as we do; OSError or BrokenResourceError if it is gone.
         """
         contexts = self._contexts
-        asks = dialled and contexts.pki is not None and not by_key
+        asks_for_pki = dialled and contexts.pki is not None and not by_key
         context = contexts.listening
         if dialled:
             context = contexts.dialling_by_key if by_key else contexts.dialling
-        below = TlsTransport(stream, context)
+        transport = TlsTransport(stream, context)
         secured = trio.SSLStream(
-            below,
-            cast(ssl.SSLContext, below),
-            server_hostname=PKI_ASKED if asks else None,
+            transport,
+            cast(ssl.SSLContext, transport),
+            server_hostname=PKI_SERVER_NAME if asks_for_pki else None,
             server_side=not dialled,
             https_compatible=True,
         )
-        with ExitStack() as failed:
-            failed.callback(below.free)
+        with ExitStack() as on_failure:  # frees the connection unless `pop_all` is reached
+            on_failure.callback(transport.free)
             try:
                 await secured.do_handshake()
             except trio.BrokenResourceError as error:
                 cause = error.__cause__
                 if isinstance(cause, ssl.SSLError):
-                    await below.send_alert()
-                    if not below.speaks_tls:
+                    await transport.send_alert()
+                    if not transport.speaks_tls:
                         raise RemoteProtocolError("the other end does not speak TLS") from error
-                    raise self._refusal(cause) from error
-                if below.is_exceeded:
+                    raise self._handshake_error(cause) from error
+                if transport.is_over_limit:
                     message = f"TLS handshake not complete after {HANDSHAKE_BYTES_MAX} bytes"
                     raise RemoteProtocolError(message) from error
                 raise
-            below.open()
+
+            transport.end_handshake()
             if secured.selected_alpn_protocol() != ALPN:
                 raise RemoteProtocolError(f"the other end speaks TLS, but not {ALPN}")
             der = secured.getpeercert(binary_form=True)
-            channel = _channel(der or b"", below.chain(), contexts.pki)
-            if below.tls.context in contexts.certified:
+            channel = _verify_peer(der or b"", transport.chain(), contexts.pki)
+            if transport.tls.context in contexts.with_certificate:
                 channel = channel._replace(own_certificate=contexts.digest)
-            failed.pop_all()
+            on_failure.pop_all()
         return secured, channel
 
     def certificate_refused(self, error: BaseException | None) -> str:
@@ -399,38 +402,38 @@ class Credentials:
 
         Returns "" for other errors. The side that dialled learns of this only after the handshake.
         """
-        why = _ALERTS.get(error.reason or "") if isinstance(error, ssl.SSLError) else None
-        if why is None:
+        reason = _ALERTS.get(error.reason or "") if isinstance(error, ssl.SSLError) else None
+        if reason is None:
             return ""
         pki = self.pki
-        mine = "our certificate"
+        certificate = "our certificate"
         if pki is not None and pki.leaf is not None:
-            mine = f"our certificate {pki.cert_path} ({pki.leaf.description})"
-        return f"the peer rejects {mine}: {why}"
+            certificate = f"our certificate {pki.cert_path} ({pki.leaf.description})"
+        return f"the peer rejects {certificate}: {reason}"
 
-    def _refusal(self, error: ssl.SSLError) -> RemoteProtocolError:
+    def _handshake_error(self, error: ssl.SSLError) -> RemoteProtocolError:
         """Return an error that describes why a handshake failed, and what to do."""
         if message := self.certificate_refused(error):
             return RemoteProtocolError(message, hint=CERTIFICATE_HINT)
         if not isinstance(error, ssl.SSLCertVerificationError):
             return RemoteProtocolError(f"TLS handshake failed: {openssl_reason(error)}")
         message = "the peer's certificate is invalid"
-        if error.verify_code not in _FOREIGN:
-            why = _FAULTS.get(error.verify_code, error.verify_message)
-            return RemoteProtocolError(f"{message}: {why}", hint=CERTIFICATE_HINT)
+        if error.verify_code not in _UNKNOWN_ISSUER_CODES:
+            reason = _VERIFY_FAULTS.get(error.verify_code, error.verify_message)
+            return RemoteProtocolError(f"{message}: {reason}", hint=CERTIFICATE_HINT)
         if self.pki is None:
             return RemoteProtocolError(
                 f"{message}: it was issued by a CA, but tls.ca is not set here",
                 hint="set tls.ca to the certificate of that CA",
             )
-        names = ", ".join(f"'{each.subject}'" for each in self.pki.ca)
+        names = ", ".join(f"'{cert.subject}'" for cert in self.pki.ca)
         return RemoteProtocolError(
             f"{message}: it was not issued by a CA in tls.ca ({names})",
             hint="issue one for the peer with that CA, or add the peer's CA to tls.ca",
         )
 
 
-def _channel(der: bytes, chain: list[bytes], pki: Pki | None) -> Channel:
+def _verify_peer(der: bytes, chain: list[bytes], pki: Pki | None) -> Channel:
     """Return what the peer has proven by its certificate. Raises RemoteProtocolError.
 
     The validity periods of a PKI's certificates are checked here and not by `ssl`. That would only
@@ -440,20 +443,20 @@ def _channel(der: bytes, chain: list[bytes], pki: Pki | None) -> Channel:
 
     if der and (key := certificates.key_of_certificate(der)):
         return Channel(encrypted=True, key=key)
-    roots = {each.der for each in pki.ca} if pki is not None else set()
+    roots = {cert.der for cert in pki.ca} if pki is not None else set()
     if not der or not chain or chain[0] != der or chain[-1] not in roots:
         raise RemoteProtocolError(
             "the peer's certificate is neither that of a node nor issued by a known CA"
         )
     try:
-        shown = [certificates.parse_certificates(each, "the certificate")[0] for each in chain]
+        parsed = [certificates.parse_certificates(cert, "the certificate")[0] for cert in chain]
     except DataError as error:
         raise RemoteProtocolError(f"invalid certificate from the peer: {error.message}") from None
-    leaf = shown[0]
-    fault = certificates.chain_fault(shown, datetime.now(UTC))
+    leaf = parsed[0]
+    fault = certificates.chain_fault(parsed, datetime.now(UTC))
     checks_names = pki is not None and pki.verify_names
-    misnamed = partial(certificates.name_fault, leaf) if checks_names else (lambda name: "")
+    name_fault = partial(certificates.name_fault, leaf) if checks_names else (lambda name: "")
     return Channel(
         encrypted=True,
-        certificate=Shown(sha256(der).digest(), leaf.key_digest, fault, misnamed),
+        certificate=Shown(sha256(der).digest(), leaf.key_digest, fault, name_fault),
     )

@@ -53,7 +53,7 @@ def test_without_an_installation_there_is_no_hint(monkeypatch):
     assert not_installed("signing", "secure").hint == ""
 
 
-@pytest.mark.parametrize("use", [keys.check_with_ed25519, lambda: keys.make_seal(bytes(32))])
+@pytest.mark.parametrize("use", [keys.check_with_ed25519, lambda: keys.make_signer(bytes(32))])
 def test_signing_and_verifying_without_the_extra_names_it(use, monkeypatch):
     monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives.asymmetric", None)
     with pytest.raises(Unavailable, match="extra 'secure'"):

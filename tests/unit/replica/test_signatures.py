@@ -9,7 +9,7 @@ from scuttled.replica.rejoin import Rejoin, Rejoined, rejoin
 from scuttled.replica.signatures import Verifier, bridged_source, change_of, id_of_key
 from scuttled.replica.update import STAMP_BYTES, TICKS_PER_MS, Instant, stamp
 from scuttled.replica.version_vector import Clock
-from scuttled.transport.keys import check_with_ed25519, make_seal
+from scuttled.transport.keys import check_with_ed25519, make_signer
 
 LIMIT = stamp((WALL + 60_000) * TICKS_PER_MS)
 CHECK = check_with_ed25519()
@@ -17,7 +17,7 @@ CHECK = check_with_ed25519()
 
 def a_map(number, name="m"):
     """Of an author whose id is that of its key."""
-    seal = make_seal(bytes([number]) * 32)
+    seal = make_signer(bytes([number]) * 32)
     author = Author(id_of_key(seal.key), now_ms=lambda: WALL)
     author.signer, author.verifier = seal, Verifier(CHECK)
     return Map(name, author)

@@ -49,7 +49,7 @@ def test_a_certificate_is_valid_for_its_host_names():
     [leaf] = read(LEAF)
     fitting = {"web1", "WEB1.example.org.", "any.lan"}
     others = {"a.b.lan", ".lan", "lan", "example.org", "web2", "web1.example.com"}
-    assert {name for name in fitting | others if leaf.is_for(name)} == fitting
+    assert {name for name in fitting | others if leaf.is_valid_for(name)} == fitting
 
 
 def test_der_is_read_unless_it_is_cut_off():
@@ -108,7 +108,7 @@ def test_an_issued_certificate_is_valid_for_servers_clients_and_its_names():
     assert certificates.is_key_of(certificates.parse_key(issued.key_pem, "key"), issued.certificate)
     for each in (ca.certificate, issued.certificate):
         assert time_fault(each, NOW - timedelta(hours=23)) == "", "a clock may be behind by hours"
-        assert each.begins == NOW - certificates.BACK
+        assert each.begins == NOW - certificates.BACKDATE
     assert issue(ca, "web1", [], 300, NOW).certificate.ends == ca.certificate.ends
     assert limits(ca.certificate.x509) == (True, 0), "below it there is no other CA"
     assert not issued.certificate.is_ca

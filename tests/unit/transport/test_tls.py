@@ -11,7 +11,7 @@ from support.sockets import on_sockets, socket_pair
 from scuttled.errors import RemoteProtocolError
 from scuttled.protocol.handshake import Channel
 from scuttled.transport.certificates import _ISSUER_KEY, common_issuer
-from scuttled.transport.keys import make_seal
+from scuttled.transport.keys import make_signer
 from scuttled.transport.pki import read_pki
 from scuttled.transport.stream_io import StreamReader, StreamWriter
 from scuttled.transport.tls import ALPN, HANDSHAKE_BYTES_MAX, Credentials
@@ -57,8 +57,8 @@ async def test_each_end_learns_the_key_of_the_other_even_if_it_was_renewed_durin
     renewed.renew(TWO)
     adopt()
     here, there = await meet(Credentials(ONE), renewed)
-    assert here == Channel(encrypted=True, key=make_seal(TWO).key)
-    assert there == Channel(encrypted=True, key=make_seal(ONE).key)
+    assert here == Channel(encrypted=True, key=make_signer(TWO).key)
+    assert there == Channel(encrypted=True, key=make_signer(ONE).key)
 
 
 # --- bad peers -----------------------------------------------------------------------------------
