@@ -15,18 +15,19 @@ Collecting raises the model's floor: a node that returns below it must take over
 *Cuts.* A node with tombstones that are old enough asks all members, by a query, whether their
 clocks on disk cover them, and publishes the result in one row once all do. That costs each node a
 few messages, and nothing while nothing is deleted. The row names the *roster* that agreed, the
-members and their lives, by a hash. A node that counts others, or other lives, ignores the row and
-asks itself. (Otherwise a member that the asker did not know could bring back what was deleted.)
+members and their lives, by a hash. A node with another roster ignores the row and sends its own
+query. (Otherwise a member that the asker did not know could bring back what was deleted.)
 
 *Folds.* Each life of a node, and each node that ever wrote, is a source in the clock. Most of them
 write no more, and one day nothing they wrote is left. Such an entry only says that no update of
-that source is missing, which is true of all members at once. So clocks need not grow with restarts:
+that source is missing. Once that is true on all members, the entry can be removed, so clocks need
+not grow with restarts:
 
 1. A node that finds many such sources includes their times in the query for a cut. Once all members
    have them on disk, it writes a *fold* to `_members`: the sources and their times. And it gives
    the model's clock an entry for a source of a special kind, FOLDS, with the time of that fold.
-2. That entry spreads by commits, as all entries do. A node that has it covers what the clock
-   covered from which it came, and so everything that was folded (I3).
+2. That entry spreads by commits, as all entries do. A node that has it covers all that the sender's
+   clock covered, and so everything that was folded (I3).
 3. When all members have the entry, which another cut shows, each node raises its floor to it, and
    drops what was folded from clock and floor.
 
@@ -51,10 +52,10 @@ from scuttled.replica.update import Instant, NodeId, Source
 
 SPREAD_S = 1.0  # nodes start their queries at different moments within this time
 CUT_TIMES_MAX = 1000  # sources of tombstones in one cut; the others follow in the next
-# Two cuts of a model are at least `keep_deleted` / PARTS_OF_AGE apart.
-PARTS_OF_AGE = 10
-# Pause after an examination that found nothing to do: of tombstones, unless there is a new cut, and
-# of a long clock.
+# Two cuts of a model are at least `keep_deleted` / CUTS_PER_AGE apart.
+CUTS_PER_AGE = 10
+# Pause after an examination of tombstones, or of a long clock, that found nothing to do. A new cut
+# ends the pause for tombstones.
 RECHECK_S = 60.0
 FOLDS = Source(bytes(12))  # no node has this id
 FOLD_MAX = 1000  # sources in one fold; the others follow in the next
@@ -77,7 +78,7 @@ class Progress:
     # Times that all members should have on disk, for the next cut. Empty if none is needed.
     asked: Times = field(default_factory=dict)
     ask_s: float = -inf  # when to ask the members
-    inquiry: Inquiry | None = None  # None before, and while another node may be asking
+    inquiry: Inquiry | None = None  # None until `ask_s`, and while another node is asking
     missing: Sequence[NodeId] = ()  # members that have not answered
 
     def end_query(self) -> None:
@@ -93,8 +94,8 @@ class Cleanup:
         self._members = members
         # Each node asks after a different delay. The others see the first query, and leave it to
         # that node.
-        part = int.from_bytes(members.settings.incarnation[2:4], "big") / 2**16
-        self._delay_s = part * SPREAD_S
+        jitter = int.from_bytes(members.settings.incarnation[2:4], "big") / 2**16
+        self._delay_s = jitter * SPREAD_S
         self._progress: defaultdict[str, Progress] = defaultdict(Progress)
         self._budget = 0  # how many more tombstones may be examined in this turn of the event loop
         self._has_more = False  # some were collected in this turn, so more may follow
@@ -115,16 +116,17 @@ class Cleanup:
         self._has_more = False
         # The models that were examined last come last, since the budget may not reach all.
         for model in sorted(models, key=lambda model: self._progress[model.name].examine_s):
-            if self._maintain(model, self._progress[model.name], links, now, alone=alone):
+            if self._maintain_model(model, self._progress[model.name], links, now, alone=alone):
                 yield model
 
-    def _maintain(
+    def _maintain_model(
         self, model: Slots, progress: Progress, links: Iterable[Link], now: Instant, *, alone: bool
     ) -> bool:
+        """Do the next steps of the clean-up of one model. Returns whether it has changed."""
         members = self._members
         name = model.name
         fold = members.folds.get(name)
-        has_old = self._has_old(model, now)
+        has_old = self._has_old_tombstones(model, now)
         dead = self._dead_sources(model, progress, fold, now)
         if not (has_old or dead or fold):
             progress.end_query()
@@ -139,43 +141,50 @@ class Cleanup:
         # The times that all other members are known to have on disk. None if there are no others.
         agreed = cut.times if cut is not None and cut.roster == roster else {}
         others_have = agreed if count > 1 else None
-        # A RESET may have lowered our clock, so that the last result no longer holds.
-        is_true = model.durable_clock.covers_all(progress.wanted.items())
-        if progress.basis != (cut, roster) or not is_true:
+
+        # Discard the result of the last examination if the cut or the roster has changed, or if a
+        # RESET has lowered our clock.
+        is_still_covered = model.durable_clock.covers_all(progress.wanted.items())
+        if progress.basis != (cut, roster) or not is_still_covered:
             progress.basis = (cut, roster)
             progress.examine_s = -inf
             progress.wanted = {}
         if not has_old:
             progress.wanted = {}
+
+        # Collect the tombstones, and apply the fold, that all members are known to have.
         changed = False
         is_stable = self.stability(model, links, others_have)
         if is_stable is not None:
-            floor = model.floor.revision
+            floor_revision = model.floor.revision
             if has_old and now.mono_s >= progress.examine_s and self._budget > 0:
                 self._budget -= model.tombstones
-                changed = model.collect(is_stable, self._before_ms(now), alone=alone) > 0
+                changed = model.collect(is_stable, self._cutoff_ms(now), alone=alone) > 0
                 self._has_more |= changed
-                self._examine_rest(model, progress, others_have, now, again=changed)
+                self._examine_remaining(model, progress, others_have, now, at_once=changed)
             if fold is not None:
                 changed |= fold_if_stable(model, fold, is_stable)
-            if model.floor.revision > floor:
+            if model.floor.revision > floor_revision:
+                # This many members are not below the new floor (see `Node.cluster_size`).
                 model.sharers = count
 
+        # Ask for a cut that covers the remaining tombstones, the dead sources and the last fold.
         confirmed: Times | None = dead
         if count > 1:
             wanted = progress.wanted | dead
-            if fold is not None and not _is_carried_out(model, fold):
+            if fold is not None and not _is_applied(model, fold):
                 if agreed.get(FOLDS, 0) < fold.time <= model.durable_clock[FOLDS]:
                     wanted[FOLDS] = fold.time
-            confirmed = self._agree(model, progress, wanted, now)
+            confirmed = self._advance_cut(model, progress, wanted, now)
+
+        # Publish a new fold once all members have the dead sources on disk.
         if dead and confirmed and all(confirmed.get(source, 0) >= dead[source] for source in dead):
             progress.search_s = -inf
             time = members.author.hlc.next(now.wall_ms)
             model.clock.rise(FOLDS, time)
-            # Some members may not have carried out the previous fold yet. Repeat it, if there is
-            # room.
-            before = fold.times.items() if fold is not None else ()
-            times = [(source, last) for source, last in before if source not in dead]
+            # Some members may not have applied the previous fold yet. Repeat as much of it as fits.
+            previous = fold.times.items() if fold is not None else ()
+            times = [(source, last) for source, last in previous if source not in dead]
             times = [*times, *dead.items()][-FOLD_MAX:]
             members.publish(FOLD + name, Fold(time, dict(times)), now.wall_ms)
             changed = True
@@ -197,18 +206,21 @@ class Cleanup:
                 if session is None or not session.open:
                     return None
                 clocks.append(session.confirmed)
-        mine = model.durable_clock
+        durable = model.durable_clock
 
         @cache
         def limit(source: Source) -> int:
-            return min([mine[source], *(clock.get(source, 0) for clock in clocks)])
+            return min([durable[source], *(clock.get(source, 0) for clock in clocks)])
 
         return lambda source, time: time <= limit(source)
 
-    def _agree(self, model: Slots, progress: Progress, wanted: Times, now: Instant) -> Times | None:
-        """Return the times that all members have on disk, and publish them, as soon as they do.
+    def _advance_cut(
+        self, model: Slots, progress: Progress, wanted: Times, now: Instant
+    ) -> Times | None:
+        """Ask the members whether they have `wanted` on disk, and publish a cut once all do.
 
-        `wanted` are times that this node's own clock on disk covers.
+        Returns the times of that cut, or None until then. This node's own clock on disk has to
+        cover `wanted`.
         """
         members = self._members
         if not wanted:
@@ -220,16 +232,20 @@ class Cleanup:
             progress.end_query()
             progress.asked = wanted
             progress.ask_s = max(progress.ask_s, now.mono_s + self._delay_s)
+
         others = {member.node_id: member.life for member in members.others(now.wall_ms)}
         progress.missing = [node_id for node_id in others if members.is_down(node_id)]
         if progress.missing:
             # Nothing can be found out until they are back or forgotten.
             return None
         if progress.inquiry is None:
-            if now.mono_s < progress.ask_s or self._queries.is_asked(model.name, wanted, now):
+            if now.mono_s < progress.ask_s:
+                return None
+            if self._queries.is_already_asked(model.name, wanted, now):
                 return None
             progress.asked = wanted
             progress.inquiry = Inquiry(self._queries, cut={model.name: wanted})
+
         # An answer may come from a later life than the one in the member's row. Discard it: the
         # member is asked again, and counts once its row shows that life.
         answers = progress.inquiry.answers
@@ -239,16 +255,17 @@ class Cleanup:
         progress.missing = progress.inquiry.advance(now, others)
         if progress.missing:
             return None
-        found = progress.asked
+
+        times = progress.asked
         progress.end_query()
-        progress.ask_s = now.mono_s + members.settings.collect_age_ms / 1000 / PARTS_OF_AGE
-        cut = Cut(members.roster(now.wall_ms), 1 + len(others), found)
+        progress.ask_s = now.mono_s + members.settings.collect_age_ms / 1000 / CUTS_PER_AGE
+        cut = Cut(members.roster(now.wall_ms), 1 + len(others), times)
         members.publish(CUT + model.name, cut, now.wall_ms)
-        return found
+        return times
 
     # --- tombstones ---
 
-    def _has_old(self, model: Slots, now: Instant) -> bool:
+    def _has_old_tombstones(self, model: Slots, now: Instant) -> bool:
         """Return whether some tombstones may be old enough.
 
         The first in line is the oldest, unless a wrong clock has stamped it in the future. Then it
@@ -258,34 +275,40 @@ class Cleanup:
         if first_ms is None or model.keeps_deleted:
             return False
         future_ms = now.wall_ms + self._members.settings.max_skew_ms
-        return not self._before_ms(now) < first_ms <= future_ms
+        return not self._cutoff_ms(now) < first_ms <= future_ms
 
-    def _before_ms(self, now: Instant) -> int:
-        """Return the time before which a deletion has to be to be old enough."""
+    def _cutoff_ms(self, now: Instant) -> int:
+        """Return the time before which deletions are old enough to be collected."""
         return now.wall_ms - self._members.settings.collect_age_ms
 
-    def _examine_rest(
-        self, model: Slots, progress: Progress, agreed: Times | None, now: Instant, *, again: bool
+    def _examine_remaining(
+        self, model: Slots, progress: Progress, agreed: Times | None, now: Instant, *, at_once: bool
     ) -> None:
-        """Determine what a cut has to cover for the tombstones that could not be collected."""
-        mine = model.durable_clock
+        """Determine what a cut has to cover for the tombstones that could not be collected.
+
+        Also schedules the next examination, `at_once` or after a pause.
+        """
+        durable = model.durable_clock
         wanted: Times = {}
-        for dead in model.oldest_tombstones():
-            source, time = dead.source, dead.timestamp
-            if died_ms(dead) > self._before_ms(now) or not mine.covers(source, time):
+        for tombstone in model.oldest_tombstones():
+            source, time = tombstone.source, tombstone.timestamp
+            if died_ms(tombstone) > self._cutoff_ms(now) or not durable.covers(source, time):
                 continue
             if agreed is None or time <= agreed.get(source, 0):
-                again = True  # it waits for a linked peer
+                at_once = True  # it waits for a linked peer
             elif source in wanted or len(wanted) < CUT_TIMES_MAX:
                 wanted[source] = max(time, wanted.get(source, 0))
         progress.wanted = wanted
         pause_s = min(RECHECK_S, self._members.settings.collect_age_ms / 1000)
-        progress.examine_s = now.mono_s + (0 if again else pause_s)
+        progress.examine_s = now.mono_s + (0 if at_once else pause_s)
 
     def blocking_members(self, models: Iterable[str], wall_ms: int) -> list[Member]:
         """Return the members for which deletions in these models wait, if this node knows."""
-        progress = [self._progress[name] for name in models]
-        missing = {node_id for each in progress if each.asked for node_id in each.missing}
+        missing: set[NodeId] = set()
+        for name in models:
+            progress = self._progress[name]
+            if progress.asked:
+                missing.update(progress.missing)
         return [
             member
             for member in self._members.others(wall_ms)
@@ -302,7 +325,7 @@ class Cleanup:
         They write no more, and the model holds no update of them. There is one fold at a time.
         """
         fold_at = self._members.settings.fold_at
-        if len(model.clock) <= fold_at or not _is_carried_out(model, fold):
+        if len(model.clock) <= fold_at or not _is_applied(model, fold):
             progress.search_s = -inf
             return {}
         if now.mono_s >= progress.search_s:
@@ -310,8 +333,9 @@ class Cleanup:
             saved = model.durable_clock.items()
             dead = {s: time for s, time in saved if s != FOLDS and is_dead(s, time, now.wall_ms)}
             held = model.log.sources() if dead else set()
-            found = [(source, time) for source, time in dead.items() if source not in held]
-            progress.dead = dict(found[:FOLD_MAX]) if len(found) >= max(1, fold_at // 2) else {}
+            foldable = [(source, time) for source, time in dead.items() if source not in held]
+            is_enough = len(foldable) >= max(1, fold_at // 2)
+            progress.dead = dict(foldable[:FOLD_MAX]) if is_enough else {}
             progress.search_s = now.mono_s + RECHECK_S
         return progress.dead
 
@@ -319,27 +343,27 @@ class Cleanup:
 # --- folds ---
 
 
-def _is_carried_out(model: Scuttlebutt, fold: Fold | None) -> bool:
+def _is_applied(model: Scuttlebutt, fold: Fold | None) -> bool:
     return fold is None or model.floor[FOLDS] >= fold.time
 
 
 def folded_of(model: Scuttlebutt, fold: Fold | None) -> Times:
-    """Return what the latest fold removed from the model's clock, if it was carried out here.
+    """Return what the latest fold removed from the model's clock, if it was applied here.
 
-    A member that has not carried it out still has these sources in its floor. Without them, this
+    A member that has not applied it still has these sources in its floor. Without them, this
     node would seem to be below that floor, and would have to rejoin.
     """
-    if fold is None or not _is_carried_out(model, fold):
+    if fold is None or not _is_applied(model, fold):
         return {}
     return {source: time for source, time in fold.times.items() if not model.clock[source]}
 
 
 def fold_if_stable(model: Slots, fold: Fold, is_stable: IsStable) -> bool:
-    """Carry out the latest fold if all members have it. Returns whether anything changed.
+    """Apply the latest fold if all members have it. Returns whether anything changed.
 
     This is repeated later, because a peer may bring back sources that were folded.
     """
-    if not _is_carried_out(model, fold):
+    if not _is_applied(model, fold):
         if not is_stable(FOLDS, fold.time):
             return False
         model.floor.rise(FOLDS, fold.time)

@@ -14,7 +14,7 @@ those it is not linked with. A few rows are shared by all nodes:
 Ids of nodes have 16 hex digits in keys, and numbers in bytes are big-endian.
 
 No row shows how far its node has come, or that it is alive: with N members that would be N rows
-for each write, and for each minute. Nodes that need to know ask (see queries).
+for each write, and for each minute. A node that needs to know sends a query (see queries).
 
 *Who counts.* A member that was down for `forget_after`, or whose row was deleted by `forget`, no
 longer counts. It rejoins by a RESET only if something that it has not seen was collected
@@ -126,12 +126,13 @@ FOLD_AT = 512
 # Younger deletions are not collected, since watchers may be this far behind.
 COLLECT_AGE_MS = 60_000
 
-# A source that is no member's is considered dead after this time without a write.
-LONG_AGO_MS = 3_600_000
+# After this time, a deleted row is removed, and a source that belongs to no member and has not
+# written is considered dead.
+STALE_AFTER_MS = 3_600_000
 LIFE_MAX = 2**32 - 1
 # A machine that has not slept for this long no longer counts as one that sleeps.
 SLEEP_MEMORY_MS = 30 * 86_400_000
-NAMES_MAX = 10_000  # of nodes, most of which are no longer members
+NAMES_MAX = 10_000  # remembered names of nodes, most of which are no longer members
 NAME_CHARS_MAX = 255  # of a name, an address or a version
 
 
@@ -185,12 +186,12 @@ class Membership:
         stored: bool = True,
         wrote: Callable[[], None] | None = None,
     ) -> None:
-        """`wrote` is called after each change of the model by this object, and calls `read`."""
+        """`wrote` is called after this object has changed the model. It has to call `read`."""
         self.stored = stored
         self.model = model
         self.author = author
         self.settings = settings
-        self._wrote = wrote or self.read
+        self._on_write = wrote or self.read
         # The members with a row, including this node and those that are down.
         self.known: dict[NodeId, Member] = {}
         # Names of all nodes that had a row, including those that were forgotten.
@@ -208,15 +209,15 @@ class Membership:
         # True after another node has deleted our row, until it is written again.
         self.forgot_me = False
         # True while this node is being shut down.
-        self.stops = False
+        self.is_stopping = False
         # When this machine last woke up, in ms, or 0 if it was never suspended.
         self.slept_ms = 0
-        # How far the wall clock jumped since the rows were read. No member is considered down for
-        # this time.
-        self.leapt_ms = 0
+        # How far the wall clock has jumped since the rows were read. This time is subtracted from
+        # the time for which a member has been down.
+        self.clock_jump_ms = 0
         # Position in the log of `_members` up to which all rows were read.
-        self._seen = 0
-        # Results of examining all members; None after rows have changed.
+        self._cursor = 0
+        # Caches of `roster`, with the inputs, and of `namesakes`. None after rows have changed.
         self._roster: tuple[tuple[NodeId, int, frozenset[NodeId]], bytes] | None = None
         self._namesakes: frozenset[str] | None = None
         # The shared names that `new_namesakes` has returned.
@@ -233,44 +234,44 @@ class Membership:
         if hlc_ms and away_ms > self.settings.forget_after_ms // 2:
             self.leap(away_ms)
 
-    def leap(self, leapt_ms: int) -> None:
-        """Record that the wall clock advanced by `leapt_ms` while no member could be reached.
+    def leap(self, jump_ms: int) -> None:
+        """Record that the wall clock advanced by `jump_ms` while no member could be reached.
 
-        It was set, or this node was away. Otherwise one wrong clock would make it forget all
-        others.
+        The clock was set, or this node was away. That time does not count against members that are
+        down: one wrong clock would make this node forget all others.
         """
-        self.leapt_ms = max(self.leapt_ms + leapt_ms, 0)
+        self.clock_jump_ms = max(self.clock_jump_ms + jump_ms, 0)
 
     def read(self) -> None:
         """Read the rows that are new."""
         log = self.model.log
         self._roster = self._namesakes = None
-        if self._seen < log.born:  # the state was replaced, and some rows are gone (clock_repair)
+        if self._cursor < log.born:  # the state was replaced, and some rows are gone (clock_repair)
             for rows in (self.known, self.stopped, self.verdicts, self.cuts, self.folds):
                 rows.clear()
-        start, self._seen = self._seen, log.end
+        start, self._cursor = self._cursor, log.end
         for _, record, source in log.entries(start):
-            self._learn(parse(record, source))
+            row = parse(record, source)
+            key = row.slot.decode("utf-8", "replace")
+            payload = b"" if row.kind == DELETED else row.payload
+            if key == DOWN:
+                verdicts = _unpack(_VERDICT, payload)
+                self.verdicts = {NodeId(node_id): Verdict(*times) for node_id, *times in verdicts}
+            elif key.startswith(CUT):
+                self.cuts[key.removeprefix(CUT)] = Cut.unpack(payload)
+            elif key.startswith(FOLD):
+                self.folds[key.removeprefix(FOLD)] = Fold.unpack(payload)
+            elif (node_id := _parse_node_id(key)) is not None:
+                self._read_member(node_id, row)
 
-    def _learn(self, row: Slot) -> None:
-        key = row.slot.decode("utf-8", "replace")
-        payload = b"" if row.kind == DELETED else row.payload
-        if key == DOWN:
-            verdicts = _unpack(_VERDICT, payload)
-            self.verdicts = {NodeId(node_id): Verdict(*times) for node_id, *times in verdicts}
-        elif key.startswith(CUT):
-            self.cuts[key.removeprefix(CUT)] = Cut.unpack(payload)
-        elif key.startswith(FOLD):
-            self.folds[key.removeprefix(FOLD)] = Fold.unpack(payload)
-        elif (node_id := _node_id(key)) is not None:
-            self._learn_member(node_id, row)
-
-    def _learn_member(self, node_id: NodeId, row: Slot) -> None:
+    def _read_member(self, node_id: NodeId, row: Slot) -> None:
         is_deleted = row.kind == DELETED
+        # Any node may delete a member's row, but only the member may write it.
         if not (is_deleted or node_of(row.source) == node_id):
             return
         if node_id == self.author.node_id and is_deleted:
-            self.forgot_me = self.stored or not self.stops
+            # A node without disk deletes its own row when it stops.
+            self.forgot_me = self.stored or not self.is_stopping
         self.stopped.pop(node_id, None)
         self.left.discard(node_id)
         if is_deleted:
@@ -278,23 +279,25 @@ class Membership:
             if member is not None and not (member.memory and self.is_down(node_id)):
                 self.left.add(node_id)
             return
-        facts = read_object(row.payload)
+
+        # A peer may have written anything, so each field is checked.
+        fields = read_object(row.payload)
         member = self.known.setdefault(node_id, Member(node_id))
-        life = facts.get("life")
+        life = fields.get("life")
         member.life = life if type(life) is int and 0 <= life <= LIFE_MAX else 0
-        member.name = self.names[node_id] = _short(facts.get("name"))
-        member.version = _short(facts.get("version"))
-        others = facts.get("others")
-        addresses = [facts.get("address"), *(others if isinstance(others, list) else ())]
-        texts = map(_short, addresses[:OFFERED_MAX])
+        member.name = self.names[node_id] = _sanitize(fields.get("name"))
+        member.version = _sanitize(fields.get("version"))
+        others = fields.get("others")
+        addresses = [fields.get("address"), *(others if isinstance(others, list) else ())]
+        texts = map(_sanitize, addresses[:OFFERED_MAX])
         member.addresses = tuple(dict.fromkeys(filter(None, texts)))
-        member.memory = facts.get("memory") is True
-        slept_ms = facts.get("slept")
+        member.memory = fields.get("memory") is True
+        slept_ms = fields.get("slept")
         member.slept_ms = slept_ms if type(slept_ms) is int else 0
-        if facts.get("stopped") is True:
+        if fields.get("stopped") is True:
             self.stopped[node_id] = row.timestamp // TICKS_PER_MS
 
-    # --- who is there, and who counts ---
+    # --- which members are alive, and which count ---
 
     def name_of(self, source: Source) -> str:
         """Return the name of the node that writes as `source`, or "" if it is not known."""
@@ -324,7 +327,7 @@ class Membership:
         limit_ms = self.settings.forget_after_ms
         if member.memory:
             limit_ms = min(limit_ms, MEMORY_DOWN_MS + self.settings.max_skew_ms)
-        return wall_ms - self.leapt_ms - self.verdicts[member.node_id].since_ms < limit_ms
+        return wall_ms - self.clock_jump_ms - self.verdicts[member.node_id].since_ms < limit_ms
 
     def others(self, wall_ms: int) -> Iterator[Member]:
         """Yield the other members that count."""
@@ -343,9 +346,9 @@ class Membership:
         member = self.known.get(node_id)
         if member is not None:
             return life_of(source) < member.life
-        return wall_ms - time // TICKS_PER_MS >= LONG_AGO_MS
+        return wall_ms - time // TICKS_PER_MS >= STALE_AFTER_MS
 
-    def _gone(self, wall_ms: int) -> frozenset[NodeId]:
+    def _not_counting(self, wall_ms: int) -> frozenset[NodeId]:
         """Return the other members that no longer count.
 
         Their number is needed for each CLOCK, and each time that deletions are examined. So only
@@ -362,18 +365,18 @@ class Membership:
     def count(self, wall_ms: int) -> int:
         """Return how many members count, including this node."""
         is_known = self.author.node_id in self.known
-        return len(self.known) + (not is_known) - len(self._gone(wall_ms))
+        return len(self.known) + (not is_known) - len(self._not_counting(wall_ms))
 
     def roster(self, wall_ms: int) -> bytes:
         """Return eight bytes that are equal on nodes that count the same members and lives."""
-        basis = (self.author.node_id, self.author.life, self._gone(wall_ms))
-        if self._roster is None or self._roster[0] != basis:
+        inputs = (self.author.node_id, self.author.life, self._not_counting(wall_ms))
+        if self._roster is None or self._roster[0] != inputs:
             lives = [(member.node_id, member.life) for member in self.others(wall_ms)]
             lives.append((self.author.node_id, self.author.life))
             digest = blake2b(digest_size=8)
             for node_id, life in sorted(lives):
                 digest.update(node_id + life.to_bytes(4, "big"))
-            self._roster = (basis, digest.digest())
+            self._roster = (inputs, digest.digest())
         return self._roster[1]
 
     def namesakes(self) -> frozenset[str]:
@@ -390,21 +393,21 @@ class Membership:
             return self._namesakes
         me = self.known.get(self.author.node_id)
         others = (member for member in self.known.values() if member is not me)
-        seen: dict[str, set[str]] = {}  # by name: the addresses of its nodes
+        addresses_by_name: dict[str, set[str]] = {}
         shared = set()
         for member in others if me is None else (me, *others):
             if not member.name or (member is not me and self.is_down(member.node_id)):
                 continue
-            places = seen.setdefault(member.name, set())
-            same = member.memory and (member.address in places or "" in {member.address, *places})
-            if places and not same:
+            addresses = addresses_by_name.setdefault(member.name, set())
+            may_be_same = member.address in addresses or "" in {member.address, *addresses}
+            if addresses and not (member.memory and may_be_same):
                 shared.add(member.name)
-            places.add(member.address)
+            addresses.add(member.address)
         self._namesakes = frozenset(shared)
         return self._namesakes
 
     def new_namesakes(self) -> list[str]:
-        """Return the shared names that this method has not returned since they became shared."""
+        """Return the names that have become shared since the last call."""
         shared = self.namesakes()
         new = sorted(shared - self._namesakes_reported)
         self._namesakes_reported = shared
@@ -420,31 +423,31 @@ class Membership:
         that was away.
         """
         self.forgot_me = self.forgot_me and self.model.has_room
-        if not self.model.has_room or (self.stops and not self.stored):
+        if not self.model.has_room or (self.is_stopping and not self.stored):
             return
-        facts = {
+        fields = {
             "name": self.settings.name,
             "address": next(iter(addresses), ""),
             "version": __version__,
             "others": addresses[1:],
             "memory": not self.stored,
-            "stopped": self.stops,
+            "stopped": self.is_stopping,
             "slept": self.slept_ms,
             "life": self.author.life,
         }
-        always = ("name", "address", "version", "life")
-        kept = {name: fact for name, fact in facts.items() if fact or name in always}
-        text = json.dumps(kept).encode()
+        required = ("name", "address", "version", "life")
+        written = {name: value for name, value in fields.items() if value or name in required}
+        text = json.dumps(written).encode()
         key = self.author.node_id.hex()
-        found = None if self.forgot_me else self.model.find(key, wall_ms)
-        if found is None or found.payload != text or found.source != self.author.source:
+        current = None if self.forgot_me else self.model.find(key, wall_ms)
+        if current is None or current.payload != text or current.source != self.author.source:
             self._write(key, JSON, text, wall_ms)
             self.forgot_me = False
 
     def _write(self, key: str, kind: int, payload: bytes, wall_ms: int) -> None:
         if self.model.has_room:
             self.model.put(key, kind, payload, wall_ms)
-            self._wrote()
+            self._on_write()
 
     def publish_verdicts(self, verdicts: Mapping[NodeId, Verdict], wall_ms: int) -> None:
         """Publish which members are down."""
@@ -458,7 +461,7 @@ class Membership:
     def forget(self, node_id: NodeId, wall_ms: int) -> None:
         """Delete a member's row. It then no longer counts on any node."""
         self.model.discard(node_id.hex(), wall_ms)
-        self._wrote()
+        self._on_write()
 
     def forget_ghosts(self, wall_ms: int) -> None:
         """Delete the rows of nodes without disk that no longer count.
@@ -479,29 +482,32 @@ class Membership:
         again. (A floor would force a RESET on every new node, which writes its row before it has
         met any other.)
         """
-        gone = self.model.collect(lambda source, time: True, wall_ms - LONG_AGO_MS, alone=True)
+        collected = self.model.collect(
+            lambda source, time: True, wall_ms - STALE_AFTER_MS, alone=True
+        )
         dead = {
             source: time
             for source, time in self.model.clock.items()
-            if wall_ms - time // TICKS_PER_MS >= LONG_AGO_MS and self.is_dead(source, time, wall_ms)
+            if wall_ms - time // TICKS_PER_MS >= STALE_AFTER_MS
+            and self.is_dead(source, time, wall_ms)
         }
         if len(self.names) > NAMES_MAX:
             self.names = {node_id: member.name for node_id, member in self.known.items()}
             self.left.clear()
-        if self.model.fold(dead) or gone:
-            self._wrote()
+        if self.model.fold(dead) or collected:
+            self._on_write()
 
     def stop(self, wall_ms: int) -> None:
         """Record that this node is being shut down, which the next `announce` publishes.
 
         A node without disk never returns with the same id, so its row is deleted.
         """
-        self.stops = True
+        self.is_stopping = True
         if not self.stored and self.model.has_room:
             self.forget(self.author.node_id, wall_ms)
 
 
-def _node_id(text: str) -> NodeId | None:
+def _parse_node_id(text: str) -> NodeId | None:
     try:
         node_id = bytes.fromhex(text)
     except ValueError:
@@ -510,7 +516,7 @@ def _node_id(text: str) -> NodeId | None:
     return NodeId(node_id) if len(node_id) == NODE_ID_BYTES and node_id.hex() == text else None
 
 
-def _short(value: object) -> str:
+def _sanitize(value: object) -> str:
     """Return a peer's text as we keep it, escaped and truncated.
 
     The row itself spreads unchanged, because nodes would otherwise differ.

@@ -8,7 +8,7 @@ from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.update import TICKS_PER_MS, Instant, Source, source_text, timestamp_of
 from scuttled.units import format_duration
 
-NOTICES_MAX = 100  # that wait to be logged
+NOTICES_MAX = 100  # messages of each kind that wait to be logged
 NAMED_MAX = 5  # models named in one message
 REPEAT_S = 60.0  # between two messages about rejected updates of one model
 
@@ -17,8 +17,8 @@ class Notices:
     """Messages of two kinds: warnings and news."""
 
     def __init__(self) -> None:
-        self.warnings: list[str] = []  # something is to be looked at
-        self.news: list[str] = []  # everything is in order
+        self.warnings: list[str] = []  # for the log level WARNING
+        self.news: list[str] = []  # for the log level INFO
         # Number of updates taken over, by peer and model.
         self._taken: dict[str, dict[str, int]] = {}
         # When rejected updates were last reported, by their sender and model.
@@ -47,10 +47,10 @@ class Notices:
     def report_taken(self) -> None:
         """Report the states that were taken over, with one message for each peer."""
         for peer, models in self._taken.items():
-            named = ", ".join(f"{name} ({count:,} updates)" for name, count in models.items())
+            summary = ", ".join(f"{name} ({count:,} updates)" for name, count in models.items())
             if len(models) > NAMED_MAX:
-                named = f"{len(models):,} models, {sum(models.values()):,} updates"
-            self.info(f"took over the initial state from {peer}: {named}")
+                summary = f"{len(models):,} models, {sum(models.values()):,} updates"
+            self.info(f"took over the initial state from {peer}: {summary}")
         self._taken.clear()
 
     def rejected(
@@ -63,24 +63,25 @@ class Notices:
         now: Instant,
     ) -> None:
         """Warn about updates that could not be verified, or are stamped too far ahead (I9)."""
-        if received.doubted and self._is_due((peer, model.name), now):
+        if received.doubted and self._may_report((peer, model.name), now):
             causes = sorted(received.doubted.items())
             message = ", ".join(f"{count} {cause}" for cause, count in causes)
             self.warn(f"rejected updates in {model.name} from {peer}: {message}")
-        if received.refused and not model.is_system and self._is_due(("", model.name), now):
+        if received.refused and not model.is_system and self._may_report(("", model.name), now):
             source, stamp = min(received.future.items(), key=lambda item: item[1])
-            ahead = timestamp_of(stamp) // TICKS_PER_MS - now.wall_ms
+            ahead_ms = timestamp_of(stamp) // TICKS_PER_MS - now.wall_ms
             self.warn(
                 f"{received.refused} updates of {name_of(source) or source_text(source)} in "
-                f"{model.name} are stamped {format_duration(ahead / 1000)} ahead of this node's "
+                f"{model.name} are stamped {format_duration(ahead_ms / 1000)} ahead of this node's "
                 f"clock (allowed: {format_duration(limit_ms / 1000)}) and are applied later"
             )
 
-    def _is_due(self, what: tuple[str, str], now: Instant) -> bool:
+    def _may_report(self, key: tuple[str, str], now: Instant) -> bool:
+        """Return whether to report `key`, and if so, suppress it for the next REPEAT_S."""
         since_s = now.mono_s - REPEAT_S
-        recent = {each: at_s for each, at_s in self._rejected_s.items() if at_s > since_s}
-        self._rejected_s = {what: now.mono_s, **recent}
-        return what not in recent
+        recent = {other: at_s for other, at_s in self._rejected_s.items() if at_s > since_s}
+        self._rejected_s = {key: now.mono_s, **recent}
+        return key not in recent
 
 
 class Problem(NamedTuple):
@@ -108,7 +109,7 @@ class ProblemLog:
 
     def news(self, problems: Iterable[Problem], now_s: float, *, after_s: float) -> list[Problem]:
         """Return the new problems that have lasted for `after_s`, each of them once."""
-        current = {(found.code, found.about): found for found in problems}
+        current = {(problem.code, problem.about): problem for problem in problems}
         self._since_s = {key: self._since_s.get(key, now_s) for key in current}
         due = [
             key

@@ -31,7 +31,7 @@ from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.update import Instant, NodeId
 from scuttled.subscribers import Subscribers
 
-# Queries that are remembered. A node that receives one again after more than this answers it again.
+# Queries that are remembered. One that arrives again after it was forgotten is answered again.
 ROUTES_MAX = 1024
 DEFERRED_MAX = 256  # queries that this node can't answer yet
 WAIT_MS_MAX = 60_000  # the longest time for which a query may wait for an answer
@@ -71,11 +71,11 @@ class Queries:
         self._waiters = waiters
         self._count = 0
         # An inquiry ends when nothing refers to it any more. Its later answers are ignored.
-        self._asked: WeakValueDictionary[int, Inquiry] = WeakValueDictionary()
+        self._inquiries: WeakValueDictionary[int, Inquiry] = WeakValueDictionary()
         # Where to send the answers to each query, by the asker's incarnation and its number for the
         # query. Oldest first, at most ROUTES_MAX.
         self._routes: dict[tuple[bytes, int], Route] = {}
-        # Those of queries that can't be answered yet, at most DEFERRED_MAX.
+        # The routes of queries that can't be answered yet, at most DEFERRED_MAX.
         self._deferred: list[Route] = []
 
     # --- asking ---
@@ -84,15 +84,15 @@ class Queries:
         """Send a query to all nodes. Their answers are added to `inquiry`."""
         self._count += 1
         query = Query(self._incarnation, self._count, wait_ms, inquiry.cut, inquiry.digests)
-        self._asked[self._count] = inquiry
-        self._pass_on(query, self._links.values())
+        self._inquiries[self._count] = inquiry
+        self._forward(query, self._links.values())
 
     @property
     def waits(self) -> bool:
         """Whether this node waits for answers."""
-        return bool(self._asked)
+        return bool(self._inquiries)
 
-    def is_asked(self, model: str, times: Times, now: Instant) -> bool:
+    def is_already_asked(self, model: str, times: Times, now: Instant) -> bool:
         """Return whether another node is already asking which members have `times` on disk."""
         return any(
             now.mono_s <= route.until_s
@@ -101,7 +101,7 @@ class Queries:
             if model in route.query.cut
         )
 
-    def _pass_on(self, query: Query, links: Iterable[Link]) -> None:
+    def _forward(self, query: Query, links: Iterable[Link]) -> None:
         for link in links:
             if link.knows(QUERIES):
                 link.send(query)
@@ -114,31 +114,31 @@ class Queries:
             self._receive_query(link, message, now)
         elif message.asker != self._incarnation:
             route = self._routes.get((message.asker, message.number))
-            if route is not None and (back := self._links.get(route.neighbour)):
-                back.respond(message)
-        elif inquiry := self._asked.get(message.number):
+            if route is not None and (next_hop := self._links.get(route.neighbour)):
+                next_hop.respond(message)
+        elif inquiry := self._inquiries.get(message.number):
             inquiry.answers.update(message.answers)
             self._waiters.wake()
 
     def _receive_query(self, link: Link, query: Query, now: Instant) -> None:
-        number = (query.asker, query.number)
-        if number in self._routes or query.asker == self._incarnation:
+        key = (query.asker, query.number)
+        if key in self._routes or query.asker == self._incarnation:
             return
         if not (query.cut or query.digests):
             self.other_round_s = now.mono_s
         until_s = now.mono_s + min(query.wait_ms, WAIT_MS_MAX) / 1000
         assert link.peer is not None
-        route = self._routes[number] = Route(link.peer.node_id, query, until_s)
+        route = self._routes[key] = Route(link.peer.node_id, query, until_s)
         if len(self._routes) > ROUTES_MAX:
             del self._routes[next(iter(self._routes))]
-        self._pass_on(query, [other for other in self._links.values() if other is not link])
+        self._forward(query, [other for other in self._links.values() if other is not link])
         if not self._answer(route) and len(self._deferred) < DEFERRED_MAX:
             self._deferred.append(route)
 
     # --- answering ---
 
     def clocks_rose(self) -> None:
-        """Answer the queries for which more had to be on disk, if it is now."""
+        """Answer the deferred queries whose cut is on disk now."""
         if self._deferred:
             self._deferred = [route for route in self._deferred if not self._answer(route)]
 
@@ -159,16 +159,19 @@ class Queries:
             model = self._models.get(name)
             if model is None or not model.durable_clock.covers_all(wanted.items()):
                 return False
+
+        # Report the clocks that differ from the asker's, or None for those that do not fit.
         clocks: dict[str, Times | None] = {}
-        room = CLOCK_TIMES_MAX
+        space_left = CLOCK_TIMES_MAX
         for name, digest in query.digests.items():
             times: Times = {}
             if (model := self._models.get(name)) is not None:
                 if model.is_saved and model.clock_hash() == digest:
                     continue
                 times = model.durable_clock.copy_times()
-            room -= len(times)
-            clocks[name] = times if room >= 0 else None
+            space_left -= len(times)
+            clocks[name] = times if space_left >= 0 else None
+
         answers = {self._author.node_id: Reply(self._author.life, clocks)}
         link.respond(Response(query.asker, query.number, answers))
         return True
@@ -217,9 +220,9 @@ class Acknowledgements:
         self._queries = queries
         self._members = members
         self._links = links
-        # By round and model. An inquiry ends when its writers wait no more.
+        # By round and model. An inquiry ends when no writer waits for it any more.
         self._inquiries: WeakValueDictionary[tuple[int, str], Inquiry] = WeakValueDictionary()
-        self._round = 0  # its inquiries are not sent yet
+        self._round = 0  # the round that collects new inquiries, and is not sent yet
         self._sent_s = -inf  # when the last round was sent
 
     def want(self, model: Scuttlebutt) -> Inquiry:
@@ -242,6 +245,8 @@ class Acknowledgements:
             for member in members.others(now.wall_ms)
             if member.node_id not in self._links and not members.is_down(member.node_id)
         ]
+
+        # Send the next round once the previous ones are answered, or after ROUND_S.
         inquiries = dict(self._inquiries)
         sent = [inquiry for (number, _), inquiry in inquiries.items() if number < self._round]
         is_answered = not any(inquiry.missing(others) for inquiry in sent)

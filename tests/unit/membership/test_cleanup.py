@@ -35,7 +35,7 @@ from support.scenes import (
 
 from scuttled.membership import cleanup
 from scuttled.membership.cleanup import FOLDS
-from scuttled.membership.membership import COLLECT_AGE_MS, CUT, LONG_AGO_MS, Cut
+from scuttled.membership.membership import COLLECT_AGE_MS, CUT, STALE_AFTER_MS, Cut
 from scuttled.node.node import DEFAULT_MODEL
 from scuttled.protocol import codec
 from scuttled.protocol.messages import ClockMessage, Code
@@ -397,7 +397,7 @@ def test_members_that_are_long_gone_leave_nothing_behind():
         rows.commit([(source(number), TICKS + number)])
         node.members.forget(node_id(number), WALL)
     assert (len(rows.clock), rows.tombstones) == (99, 98)
-    node.maintain(Instant(1.0, WALL + 2 * LONG_AGO_MS))
+    node.maintain(Instant(1.0, WALL + 2 * STALE_AFTER_MS))
     assert (len(rows.clock), rows.tombstones, len(rows.floor)) == (1, 0, 0)
 
 

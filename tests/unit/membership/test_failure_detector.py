@@ -2,7 +2,7 @@
 
 from support.scenes import WALL, NodeNetwork, a_node, mark_down, node_id
 
-from scuttled.membership.failure_detector import REST_MS, SILENT_S
+from scuttled.membership.failure_detector import GRACE_MS, SILENT_S
 from scuttled.membership.membership import Verdict
 from scuttled.protocol.messages import Code
 
@@ -107,9 +107,9 @@ def test_a_slow_node_is_marked_down_once_a_minute_at_most():
     cluster.link(2, 0)
     cluster.run(2)
     cluster.kill(2)
-    cluster.run(REST_MS / 1000 / 2)
+    cluster.run(GRACE_MS / 1000 / 2)
     assert cluster.down(0) == [], "it is left alone for a minute"
-    cluster.run(REST_MS / 1000)
+    cluster.run(GRACE_MS / 1000)
     assert cluster.down(0) == [2]
 
 
