@@ -4,11 +4,11 @@ Each target (see targets) has a task that looks up where its name leads, and sta
 address:
 
     linked, whichever end has dialled  ->  wait until that link ends
-    not linked                         ->  dial, run the link, wait: a moment after a link, and ever
-                                           longer after failures
+    not linked                         ->  dial, run the link, then wait: briefly after a link,
+                                           with backoff after failures
 
-An address is dialled until the name leads elsewhere or the target is removed. "It is me", "another
-cluster" and "no such name" are true at one moment only: names move, addresses pass to other
+An address is dialled until the name leads elsewhere or the target is removed. No result is final,
+not even "this node", "another cluster" or "no such name": names move, addresses pass to other
 machines, load balancers rotate. So every result is displayed, and the address is dialled again.
 """
 
@@ -25,7 +25,7 @@ from scuttled.config.address import is_loopback, parse_address
 from scuttled.environment import Environment
 from scuttled.errors import ConfigError, RemoteProtocolError, not_installed
 from scuttled.gossip.admission import DIAL_ERRORS, ConnectionGate
-from scuttled.gossip.targets import CONFIGURED, FULL, INVITED, Peer, Target, Targets, Way
+from scuttled.gossip.targets import CONFIGURED, FULL, INVITED, DialMode, Peer, Target, Targets
 from scuttled.node.node import Node
 from scuttled.protocol.handshake import Channel, Refusal
 from scuttled.protocol.link import Link
@@ -44,18 +44,21 @@ RETRY_FIRST_S = 0.1
 RETRY_MAX_S = 30.0
 DIAL_S = 10.0  # time limit for a connection
 # Range of the time after which a peer that has enough links is asked again.
-FULL_S = (2700.0, 4500.0)
+FULL_RETRY_S = (2700.0, 4500.0)
 REMOVED_CLOSING_S = 2.0  # for last messages on the links of a target that was removed
 
-LOOK_UP_S = 5.0  # a look-up that takes longer is displayed; it goes on
+LOOK_UP_S = 5.0  # a look-up that takes longer is reported as timed out, but continues
 # Time between two look-ups of a name that leads to a linked peer, and of one that leads to none.
 # After each failed dial it is looked up, too.
 RESOLVE_INTERVAL_S = 30.0
 RESOLVE_SOON_S = 5.0
 # The resolver reports one of these errors if a name does not exist, or has no address. Any other
 # error (no server answers) says nothing about the name, so the known addresses stay.
-UNKNOWN_NAME = {socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)}
-UNKNOWN_NAME.add(getattr(socket, "EAI_ADDRFAMILY", socket.EAI_NONAME))
+UNKNOWN_NAME = {
+    socket.EAI_NONAME,
+    getattr(socket, "EAI_NODATA", socket.EAI_NONAME),
+    getattr(socket, "EAI_ADDRFAMILY", socket.EAI_NONAME),
+}
 
 INVITATION_HINT = "run scuttled invite there, then scuttled join LINE here"
 # The codes by which a node refuses another one, and what to do about it.
@@ -137,17 +140,17 @@ class Dialer:
     # --- names ---
 
     async def _keep_dialling(self, target: Target) -> None:
-        """Keep this node linked with all peers of a target, until that is no longer dialled.
+        """Keep this node linked with all peers of a target, until it is no longer dialled.
 
-        Looks up where the target leads, again and again, and starts a task for each new address.
+        Looks up the target's addresses periodically, and starts a task for each new address.
         """
         backoff = Backoff(RETRY_FIRST_S, RESOLVE_SOON_S, self.environment.rng.uniform)
         async with trio.open_nursery() as nursery:
             with target.dialling:
                 while True:
-                    found = await self._look_up(target)
-                    if found is not None:
-                        for peer in self.targets.lead(target, found):
+                    addresses = await self._look_up(target)
+                    if addresses is not None:
+                        for peer in self.targets.set_addresses(target, addresses):
                             nursery.start_soon(self._keep_linked, target, peer)
                     if not target.peers:
                         pause_s = backoff.next_s()
@@ -156,26 +159,27 @@ class Dialer:
                         is_linked = any(map(self.targets.is_linked, target.peers.values()))
                         pause_s = RESOLVE_INTERVAL_S if is_linked else RESOLVE_SOON_S
                     with trio.move_on_after(pause_s):
-                        await target.stale.wait()
+                        await target.look_up_wakeup.wait()
+            # The target is no longer dialled. Give its links time to send their last messages.
             nursery.cancel_scope.deadline = trio.current_time() + REMOVED_CLOSING_S
 
     async def _look_up(self, target: Target) -> list[str] | None:
         """Return the addresses of all names of a target, or None if no name server answers.
 
-        This may hang for as long as the system's resolver likes.
+        There is no time limit: this takes as long as the system's resolver does.
         """
-        found: list[str] = []
+        addresses: list[str] = []
         failure: OSError | ConfigError | None = None
-        async with trio.open_nursery() as waiting:
-            waiting.start_soon(self._report_slow_look_up, target)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._report_slow_look_up, target)
             for text in target.texts:
                 try:
-                    found += await self.environment.look_up(text)
+                    addresses += await self.environment.look_up(text)
                 except (OSError, ConfigError) as error:
                     failure = error
-            waiting.cancel_scope.cancel()
-        if found or failure is None:
-            return found
+            nursery.cancel_scope.cancel()
+        if addresses or failure is None:
+            return addresses
         if isinstance(failure, NoThread):
             hint = failure.hint
         else:
@@ -191,7 +195,7 @@ class Dialer:
     def _note_unresolved(self, target: Target, reason: str, hint: str = "") -> None:
         if reason != target.unresolved.reason:
             logger.info("peer %s: %s", target.text, reason)
-        target.unresolved.fails("down", reason, hint)
+        target.unresolved.mark_failed("down", reason, hint)
         self.node.waiters.wake()  # `join` may wait for the result
 
     # --- addresses ---
@@ -204,7 +208,7 @@ class Dialer:
         backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S, self.environment.rng.uniform)
         while not target.parted:
             if self.targets.is_linked(peer) and target.invitation is None:
-                peer.is_up()
+                peer.mark_up()
                 pause_s = inf  # `went_down` rings when that link ends
             elif peer.address in target.addresses:
                 link = await self.dial(peer, target)
@@ -212,13 +216,15 @@ class Dialer:
                 if link is not None and link.up:
                     backoff.reset()
                 is_full = peer.state == FULL
-                pause_s = self.environment.rng.uniform(*FULL_S) if is_full else backoff.next_s()
-                target.stale.ring()
+                pause_s = (
+                    self.environment.rng.uniform(*FULL_RETRY_S) if is_full else backoff.next_s()
+                )
+                target.look_up_wakeup.ring()
             else:
-                self.targets.drop(target, peer)
+                self.targets.remove_peer(target, peer)
                 break
             with trio.move_on_after(pause_s):
-                await peer.hurry.wait()
+                await peer.wakeup.wait()
                 backoff.reset()
                 await trio.sleep(backoff.next_s())  # the other end may be about to dial, too
 
@@ -227,12 +233,12 @@ class Dialer:
     ) -> Link | None:
         """Dial a peer once, and run the link until it ends. Returns None without a connection.
 
-        If the peer wants to be dialled in another way (see `Way`), that is tried at once. `target`
+        If the peer's refusal calls for another `DialMode`, it is dialled again at once. `target`
         is None for a member that the overlay has chosen.
         """
         while True:
-            link = await self._dial(peer, target, is_trial=is_trial)
-            if link is None or not self._needs_other_transport(peer, link):
+            link = await self._dial_once(peer, target, is_trial=is_trial)
+            if link is None or not self._switch_mode(peer, link):
                 break
         peer.is_needed = False
         if link is not None:
@@ -241,7 +247,7 @@ class Dialer:
                 self._settle_invitation(target, peer, link)
         return link
 
-    async def _dial(self, peer: Peer, target: Target | None, *, is_trial: bool) -> Link | None:
+    async def _dial_once(self, peer: Peer, target: Target | None, *, is_trial: bool) -> Link | None:
         invitation = target.invitation if target is not None else None
         must_encrypt = target is not None and target.encrypted
         try:
@@ -261,9 +267,10 @@ class Dialer:
             peer.connecting = None
         # Only the inviter may see the secret.
         is_inviter = invitation is not None and channel.key == invitation.key
-        purpose = TRIAL if is_trial else ""
         if peer.chosen is None:
             purpose = NEEDED if peer.is_needed else WANTED
+        else:
+            purpose = TRIAL if is_trial else ""
         is_unproven = peer.chosen is not None and not channel.key
         link = peer.link = Link(
             self.node,
@@ -279,20 +286,20 @@ class Dialer:
             await self._run_link(link, stream)
         finally:
             peer.link = None
-        # Else the node is leaving, and the link never began.
+        # A link that has not ended never began, because the node is leaving.
         return link if link.ended is not None else None
 
-    def _check_is_member(self, there: Hello) -> None:
+    def _check_is_member(self, hello: Hello) -> None:
         """Raise Refusal unless the other end is a member.
 
         Addresses are reused. On a link without encryption, the node at a member's old address may
         belong to another cluster of the same name, and the two clusters would merge. This refusal
         does not count as an error of either node.
         """
-        if there.node_id not in self.node.members.known:
-            mine = self.node.settings.name
+        if hello.node_id not in self.node.members.known:
+            name = self.node.settings.name
             message = (
-                f"{there.name} is not a member of the cluster of {mine}, which expected one there"
+                f"{hello.name} is not a member of the cluster of {name}, which expected one there"
             )
             raise Refusal(Code.PROBED, message)
 
@@ -303,19 +310,24 @@ class Dialer:
 
         Raises OSError, ConfigError, RemoteProtocolError, BrokenResourceError.
         """
-        encrypt = must_encrypt or self._encrypts(peer)
+        encrypt = must_encrypt or self._should_encrypt(peer)
         try:
             stream = await self.environment.dial(peer.address, insecure=self.insecure or encrypt)
         except ConfigError:
             if self._gate.credentials is not None:
                 raise
-            needed = not_installed(f"dialling {peer.address}, beyond this machine,", "secure")
-            raise ConfigError(needed.message, hint=needed.hint) from None
-        by_key = peer.way is Way.TLS_BY_KEY or invitation is not None  # that is about keys
-        stream, channel = await self._gate.greet(stream, encrypt=encrypt, by_key=by_key)
-        ours = self.node.trust.key if self.node.trust is not None else b""
+            missing_extra = not_installed(
+                f"dialling {peer.address}, beyond this machine,", "secure"
+            )
+            raise ConfigError(missing_extra.message, hint=missing_extra.hint) from None
+        # An invitation names the key of the inviter, not a certificate.
+        by_key = peer.mode is DialMode.TLS_BY_KEY or invitation is not None
+        stream, channel = await self._gate.handshake_outgoing(
+            stream, encrypt=encrypt, by_key=by_key
+        )
+        own_key = self.node.trust.key if self.node.trust is not None else b""
         # This node itself may answer: Docker gives all machines the address 172.17.0.1.
-        if invitation is not None and channel.key not in (invitation.key, ours):
+        if invitation is not None and channel.key not in (invitation.key, own_key):
             await trio.aclose_forcefully(stream)
             raise RemoteProtocolError(
                 f"the peer has the key {short(channel.key)}, but the invitation is for "
@@ -323,44 +335,46 @@ class Dialer:
             )
         return stream, channel
 
-    def ask_full(self) -> bool:
+    def redial_full_peers(self) -> bool:
         """Dial the peers again that have enough links, because this node finds no others.
 
         Returns False if there are none.
         """
-        full = [peer for peer in self.targets.dialled() if peer.state == FULL and not peer.is_busy]
+        full = [
+            peer for peer in self.targets.all_peers() if peer.state == FULL and not peer.is_busy
+        ]
         for peer in full:
             peer.is_needed = True
-            peer.hurry.ring()
+            peer.wakeup.ring()
         return bool(full)
 
     # --- encrypted or not ---
 
-    def _encrypts(self, peer: Peer) -> bool:
+    def _should_encrypt(self, peer: Peer) -> bool:
         """Return whether to dial a peer by TLS.
 
-        Between machines this is always so, except with `--insecure`. Then it is so only for peers
-        that this node knows, and that have said that they accept TLS: an old cluster moves to TLS
-        link by link. On one machine no other user of the network can read the traffic, and two
-        daemons need no invitation. So TLS is used there only to show a certificate of a PKI, or if
-        the peer asks for it.
+        Between machines, TLS is always used, except with `--insecure`. Then it is used only for
+        known peers that have announced that they accept it: an old cluster moves to TLS link by
+        link. On one machine, the network can't read the traffic, and two daemons need no
+        invitation. So TLS is used there only to show a certificate of a PKI, or if the peer asks
+        for it.
         """
         if self._gate.credentials is None:
             return False
-        if peer.way in (Way.TLS, Way.TLS_BY_KEY):
+        if peer.mode in (DialMode.TLS, DialMode.TLS_BY_KEY):
             return True
         if is_loopback(parse_address(peer.address).host):
             return self._gate.credentials.shows_certificate
-        return not self.insecure or self._knows(peer)
+        return not self.insecure or self._can_authenticate(peer)
 
-    def _knows(self, peer: Peer) -> bool:
+    def _can_authenticate(self, peer: Peer) -> bool:
         """Return whether the peer accepts TLS, and both ends know each other's key or CA."""
         trust = self.node.trust
         credentials = self._gate.credentials
         if trust is None or credentials is None or peer.node_id is None:
             return False
         is_known = credentials.pki is not None or trust.is_member(peer.node_id)
-        return is_known and peer.takes_tls and peer.way is not Way.PLAINTEXT
+        return is_known and peer.accepts_tls and peer.mode is not DialMode.PLAINTEXT
 
     def wants_tls(self, link: Link) -> bool:
         """Return whether the peer accepts only TLS, and this node can use it."""
@@ -368,56 +382,63 @@ class Dialer:
         can_encrypt = self._gate.credentials is not None and not link.channel.encrypted
         return bool(link.dialled) and end is not None and end.code == Code.TLS and can_encrypt
 
-    def _needs_other_transport(self, peer: Peer, link: Link) -> bool:
-        """Note how the peer wants to be dialled, if its refusal of the link shows that.
+    def _switch_mode(self, peer: Peer, link: Link) -> bool:
+        """Change the peer's `DialMode` if its refusal of the link calls for another one.
 
         Returns whether to dial it again at once.
         """
         end = link.ended
         trust = self.node.trust
         if self.wants_tls(link):
-            peer.way = Way.TLS
+            peer.mode = DialMode.TLS
             return True
         if end is None or trust is None:
             return False
-        if end.code == Code.CERTIFICATE and end.by_peer and peer.way is not Way.TLS_BY_KEY:
+        if end.code == Code.CERTIFICATE and end.by_peer and peer.mode is not DialMode.TLS_BY_KEY:
             # Perhaps the peer has no CA configured. If it is a member by its key, it may know this
             # node by its key, too.
             if link.channel.key in trust.members:
-                peer.way = Way.TLS_BY_KEY
+                peer.mode = DialMode.TLS_BY_KEY
                 return True
         if end.code == Code.KEY:
-            # Only the node itself may say that it does not know our key. Otherwise anyone who
+            # Only the expected node may report that our key is unknown. Otherwise anyone who
             # answers by TLS with a key could make this node go on without encryption.
-            is_itself = peer.node_id is not None and link.channel.key == trust.key_of(peer.node_id)
-            is_plaintext = self.insecure and end.by_peer and is_itself
-            peer.way = Way.PLAINTEXT if is_plaintext else Way.USUAL
+            is_expected_node = peer.node_id is not None and link.channel.key == trust.key_of(
+                peer.node_id
+            )
+            is_plaintext = self.insecure and end.by_peer and is_expected_node
+            peer.mode = DialMode.PLAINTEXT if is_plaintext else DialMode.DEFAULT
         return False
 
     async def keep_encrypting(self) -> None:
         """Encrypt links whenever the set of accepted keys has changed. Never returns."""
-        news = Wakeup()
-        with self.node.trust_changed.add(news.ring):
+        keys_changed = Wakeup()
+        with self.node.trust_changed.add(keys_changed.ring):
             while True:
-                await news.wait()
-                for peer in self.targets.dialled():
-                    if peer.way is Way.PLAINTEXT:  # it may know our key by now
-                        peer.way = Way.USUAL
+                await keys_changed.wait()
+                for peer in self.targets.all_peers():
+                    if peer.mode is DialMode.PLAINTEXT:  # it may know our key by now
+                        peer.mode = DialMode.DEFAULT
                 self.encrypt_links()
 
     def encrypt_links(self) -> None:
         """Close the unencrypted links that could use TLS. They are dialled again at once."""
-        for peer in self.targets.dialled():
+        for peer in self.targets.all_peers():
             link = peer.link
-            if link is not None and link.up and link.channel.is_plaintext and self._knows(peer):
+            if (
+                link is not None
+                and link.up
+                and link.channel.is_plaintext
+                and self._can_authenticate(peer)
+            ):
                 link.close(Code.AFRESH, "reconnecting with encryption")
 
     def show_other_certificates(self) -> None:
-        """Dial all peers again, because certificates have changed: other ways may be open now."""
-        for peer in self.targets.dialled():
-            if peer.way is not Way.TLS:
-                peer.way = Way.USUAL
-            peer.hurry.ring()
+        """Dial all peers again, because certificates have changed: another mode may work now."""
+        for peer in self.targets.all_peers():
+            if peer.mode is not DialMode.TLS:
+                peer.mode = DialMode.DEFAULT
+            peer.wakeup.ring()
 
     # --- results ---
 
@@ -428,12 +449,12 @@ class Dialer:
         if isinstance(error, ConfigError | RemoteProtocolError):
             state = "refused"
             hint = error.hint
-            peer.way = Way.USUAL  # another daemon may listen there by now, without keys
+            peer.mode = DialMode.DEFAULT  # another daemon may listen there by now, without keys
         elif isinstance(error, trio.TooSlowError):
             reason = f"no answer within {DIAL_S:.0f} s"
             hint = "check that the machine is up and that no firewall blocks the port"
-        elif isinstance(error, ConnectionRefusedError) and self._is_here(peer):
-            peer.fails("self", "")
+        elif isinstance(error, ConnectionRefusedError) and self._is_own_address(peer):
+            peer.mark_failed("self", "")
             return
         elif isinstance(error, ConnectionRefusedError):
             hint = "start the daemon on that machine: scuttled serve --listen ADDR"
@@ -441,9 +462,9 @@ class Dialer:
         if reason != peer.reason:
             log = logger.info if peer.chosen is None else logger.debug
             log("peer %s: %s%s", peer.label, reason, f" (hint: {hint})" if hint else "")
-        peer.fails(state, reason, hint)
+        peer.mark_failed(state, reason, hint)
 
-    def _is_here(self, peer: Peer) -> bool:
+    def _is_own_address(self, peer: Peer) -> bool:
         """Return whether an address can only lead to this node, although it does not listen there.
 
         A machine's own name may lead to 127.0.1.1, or to an address of a family at which its daemon
@@ -452,14 +473,14 @@ class Dialer:
         """
         if not self.listen or peer.node_id is not None:
             return False
-        mine = parse_address(self.listen)
-        theirs = parse_address(peer.address)
-        if mine.port != theirs.port or is_loopback(mine.host):
+        listen = parse_address(self.listen)
+        dialled = parse_address(peer.address)
+        if listen.port != dialled.port or is_loopback(listen.host):
             return False
-        return is_loopback(theirs.host) or self.environment.has_address(theirs.host)
+        return is_loopback(dialled.host) or self.environment.has_address(dialled.host)
 
     def _note_end(self, peer: Peer, link: Link) -> None:
-        """Record why a link has ended that this node had dialled."""
+        """Record why a link that this node had dialled has ended."""
         assert link.ended is not None
         if link.peer is not None:
             peer.on_connected(link.peer)
@@ -470,16 +491,16 @@ class Dialer:
         if code == Code.SELF:
             if peer.state != "self":
                 logger.debug("peer %s: that address is this node", peer.label)
-            peer.fails("self", "")
+            peer.mark_failed("self", "")
             peer.node_id = None
         elif code in REFUSAL_HINTS:
-            peer.fails("refused", message, REFUSAL_HINTS[code])
+            peer.mark_failed("refused", message, REFUSAL_HINTS[code])
         elif self.targets.is_linked(peer):  # by another dial, or by one of the peer
-            peer.is_up()
+            peer.mark_up()
         elif code == Code.FULL and link.ended.by_peer:
-            peer.fails(FULL, message)
+            peer.mark_failed(FULL, message)
         else:
-            peer.fails("down", message)
+            peer.mark_failed("down", message)
 
     def _settle_invitation(self, target: Target, peer: Peer, link: Link) -> None:
         """Stop using an invitation that was accepted or refused.
@@ -493,10 +514,10 @@ class Dialer:
         if is_invited and link.peer is not None:
             peer.on_connected(link.peer)
             self.rejection = ""
-            self.targets.joined(target, peer)
+            self.targets.mark_joined(target, peer)
             self.on_joined(target, peer)
         if link.ended is not None and link.ended.code == Code.INVITATION:
-            # Showing it again would change nothing.
+            # It would be refused again.
             target.invitation = None
             if target.origin == INVITED:
                 message = link.ended.text
@@ -513,7 +534,7 @@ class Dialer:
             dialled.on_connected(link.peer)
         for target, peer in list(self.targets.leading_to(link)):
             if self.targets.is_linked(peer):
-                peer.is_up()
+                peer.mark_up()
             if peer is dialled:
                 self._settle_invitation(target, peer, link)
 
@@ -523,6 +544,6 @@ class Dialer:
         A configured peer may have dialled this node.
         """
         for _, peer in self.targets.leading_to(link):
-            peer.lost(link.received_at.wall_ms)
+            peer.mark_link_lost(link.received_at.wall_ms)
             if peer.link is not link:
-                peer.hurry.ring()
+                peer.wakeup.ring()

@@ -1,12 +1,13 @@
 """Dials peers back that have dialled this node, so that they learn their own address.
 
-A node that has dialled all its peers is not dialled by any. So it does not know whether it could
-be: behind NAT or a firewall, it can't. Therefore a node that was dialled tries once, at the host
-that it sees and the port that the peer reports. The peer learns the result from the HELLO of this
-probe (membership/addresses.py). There are few probes: one for each link and hour, at random times,
-PROBES_AT_ONCE at a time, and none if the peer's row in `_members` has the address already. A peer
-that can't be dialled is tried again sooner, but with growing pauses: a firewall may be opened, or a
-probe may have been lost.
+A node that has dialled all its peers is never dialled itself. So it does not know whether others
+can reach it: behind NAT or a firewall, they can't. Therefore a node that was dialled dials back, to
+the host that it sees and the port that the peer reports. The peer learns the result from the HELLO
+of this *probe* (membership/addresses.py).
+
+There are few probes: one for each link and hour, at random times, PROBES_AT_ONCE at a time, and
+none if the peer's row in `_members` has the address already. A peer that can't be dialled is tried
+again sooner, with backoff: a firewall may be opened, or a probe may have been lost.
 """
 
 import logging
@@ -31,7 +32,7 @@ from scuttled.transport.streams import ends_of
 
 logger = logging.getLogger(__name__)
 
-FIRST_S = (0.5, 2.0)  # after a link came up
+FIRST_DELAY_S = (0.5, 2.0)  # after a link came up
 INTERVAL_S = (0.75 * PROBE_S, 1.25 * PROBE_S)  # between two probes of one peer
 # Pause after the first probe of a peer that can't be dialled. It doubles each time.
 UNREACHABLE_RETRY_S = 20.0
@@ -44,9 +45,10 @@ class Schedule:
     """The probes of one peer."""
 
     at_s: float  # when it is probed next
-    candidate: str  # the address; "" if there is nothing to find out
-    offers: bool | None = None  # whether it published an address when it was last due
-    # Between probes while it publishes none.
+    candidate: str  # the address to probe; "" if there is nothing to find out
+    # Whether the peer published an address when it was last due. None before the first time.
+    had_address: bool | None = None
+    # The pauses between probes while the peer publishes no address.
     backoff: Backoff = field(default_factory=lambda: Backoff(UNREACHABLE_RETRY_S, PROBE_S))
 
 
@@ -91,29 +93,33 @@ class Prober:
     def next_due(self, now_s: float) -> list[Link]:
         """Return the links whose peers are to be probed now, and schedule their next probes."""
         rng = self._environment.rng
-        found = []
-        before = self._schedules
+        due = []
+        previous = self._schedules
         self._schedules = {}
         for link in self._node.links.values():
-            schedule = before.get(link)
+            schedule = previous.get(link)
             if schedule is None:
-                schedule = Schedule(now_s + rng.uniform(*FIRST_S), self.candidate(link))
+                schedule = Schedule(now_s + rng.uniform(*FIRST_DELAY_S), self.candidate(link))
             self._schedules[link] = schedule
+
             member = self._node.members.known.get(link.peer.node_id) if link.peer else None
             offered = member.address if member is not None else ""
-            was_due = schedule.offers is not None
-            has_changed = was_due and schedule.offers != bool(offered)
+            was_due_before = schedule.had_address is not None
+            has_changed = was_due_before and schedule.had_address != bool(offered)
             if not schedule.candidate or not (has_changed or now_s >= schedule.at_s):
                 continue
-            if not has_changed and (was_due or offered != schedule.candidate):
-                found.append(link)
-            schedule.offers = bool(offered)
+
+            # A peer that has gained or lost its address is only rescheduled. The first probe is
+            # skipped if the peer publishes that address already.
+            if not has_changed and (was_due_before or offered != schedule.candidate):
+                due.append(link)
+            schedule.had_address = bool(offered)
             if offered:
                 schedule.backoff.reset()
             # A peer without an address is probed sooner, because it may have one by now.
             pause_s = rng.uniform(*INTERVAL_S) if offered else schedule.backoff.next_s()
             schedule.at_s = now_s + pause_s
-        return found
+        return due
 
     def candidate(self, link: Link) -> str:
         """Return the address at which the peer may be dialled, as this end sees it.
@@ -145,7 +151,7 @@ class Prober:
                 with trio.fail_after(DIAL_S):
                     stream = await self._environment.dial(address, insecure=True)
                     by_key = link.channel.certificate is None
-                    stream, channel = await self._gate.greet(
+                    stream, channel = await self._gate.handshake_outgoing(
                         stream, encrypt=link.channel.encrypted, by_key=by_key
                     )
                 if not channel.may_be(link.channel):
@@ -158,12 +164,12 @@ class Prober:
                 )
                 await self._run_link(probe, stream)
                 if probe.peer is None or probe.peer.incarnation != peer.incarnation:
-                    who = probe.peer.name if probe.peer is not None else "an unknown node"
-                    raise RemoteProtocolError(f"{who} answered")
+                    name = probe.peer.name if probe.peer is not None else "an unknown node"
+                    raise RemoteProtocolError(f"{name} answered")
                 logger.debug("%s can be dialled at %s", peer.name, address)
             except DIAL_ERRORS as error:
-                slow = isinstance(error, trio.TooSlowError)
-                message = f"no answer within {DIAL_S:.0f} s" if slow else describe(error)
+                timed_out = isinstance(error, trio.TooSlowError)
+                message = f"no answer within {DIAL_S:.0f} s" if timed_out else describe(error)
                 logger.debug("%s can't be dialled at %s: %s", peer.name, address, message)
             except Exception:  # it must not end the daemon or other links (I8)
                 logger.exception("a bug while dialling %s", address)

@@ -32,10 +32,10 @@ SAVED = "saved"  # known from an earlier run: one way into the cluster among oth
 FULL = "full"  # state of a peer that has enough links without this one
 
 
-class Way(Enum):
-    """How a peer wants to be dialled, as far as its last refusal tells."""
+class DialMode(Enum):
+    """How to dial a peer, according to its last refusal."""
 
-    USUAL = auto()  # as the configuration says
+    DEFAULT = auto()  # as the configuration says
     TLS = auto()  # it has refused a connection that was not encrypted
     TLS_BY_KEY = auto()  # it has refused the certificate of this node, but knows its key
     # It has refused the key of this node. With `--insecure` it may learn that key on a link that is
@@ -62,46 +62,52 @@ class Peer:
     incarnation: bytes = b""
     name: str = ""
     version: str = ""
-    takes_tls: bool = False
+    accepts_tls: bool = False
     # When a link to it was last up, as wall-clock time. None if there was none.
     seen_ms: int | None = None
-    way: Way = Way.USUAL
+    mode: DialMode = DialMode.DEFAULT
     # The member that the overlay has chosen to dial here. The peer is then part of no target.
     chosen: NodeId | None = None
-    # Whether this node needs the link although the peer has enough of them. The next dial says so.
+    # Whether this node needs the link although the peer has enough. Sent with the next dial.
     is_needed: bool = False
     # The attempt to connect that is under way, if there is one.
     connecting: trio.CancelScope | None = None
-    # The link that came of the dial, until it ends.
+    # The link that the dial has opened, until it ends.
     link: Link | None = None
     # Rung when there is a reason to dial the peer now, or to stop dialling it.
-    hurry: Wakeup = field(default_factory=Wakeup)
+    wakeup: Wakeup = field(default_factory=Wakeup)
 
     @property
     def is_busy(self) -> bool:
         """Whether the peer is being dialled, or linked by that dial."""
         return self.connecting is not None or self.link is not None
 
-    def on_connected(self, who: Hello) -> None:
-        """Record which daemon has answered."""
-        self.node_id = who.node_id
-        self.incarnation = who.incarnation
-        self.name = who.name
-        self.version = who.version
-        self.takes_tls = TLS in who.features
+    @property
+    def was_reached(self) -> bool:
+        """Whether a daemon has ever answered there, even by a refusal, or it was this node."""
+        has_answered = self.seen_ms is not None or self.node_id is not None
+        return has_answered or self.state in ("self", "refused")
 
-    def is_up(self) -> None:
+    def on_connected(self, hello: Hello) -> None:
+        """Record which daemon has answered."""
+        self.node_id = hello.node_id
+        self.incarnation = hello.incarnation
+        self.name = hello.name
+        self.version = hello.version
+        self.accepts_tls = TLS in hello.features
+
+    def mark_up(self) -> None:
         """Record that this node is linked with the peer, whichever end has dialled."""
         self.state = "up"
         self.reason = self.hint = ""
 
-    def fails(self, state: str, reason: str, hint: str = "") -> None:
+    def mark_failed(self, state: str, reason: str, hint: str = "") -> None:
         """Record the result of a dial that led to no link, or to one that has ended."""
         self.state = "never" if state == "down" and self.seen_ms is None else state
         self.reason = reason
         self.hint = hint
 
-    def lost(self, seen_ms: int) -> None:
+    def mark_link_lost(self, seen_ms: int) -> None:
         """Record that a link to the peer has ended, which was up until `seen_ms`."""
         self.seen_ms = seen_ms
         if self.state == "never":
@@ -143,7 +149,7 @@ class Target:
     # Cancelled when the target is not to be dialled any more.
     dialling: trio.CancelScope = field(default_factory=trio.CancelScope)
     # Rung when the name should be looked up again.
-    stale: Wakeup = field(default_factory=Wakeup)
+    look_up_wakeup: Wakeup = field(default_factory=Wakeup)
 
     def __post_init__(self) -> None:
         self.unresolved = Peer(self.text, self.text)
@@ -166,11 +172,11 @@ class Target:
             peer.retry("an invitation is available now")
             if peer.link is not None and peer.link.up and not peer.link.channel.encrypted:
                 peer.link.close(Code.AFRESH, "reconnecting with encryption")
-            peer.hurry.ring()
-        self.stale.ring()
+            peer.wakeup.ring()
+        self.look_up_wakeup.ring()
 
     def part(self, message: str) -> None:
-        """Stop dialling the target, and close the links that came of it."""
+        """Stop dialling the target, and close the links that were opened for it."""
         self.dialling.cancel()
         for peer in self.peers.values():
             peer.end(Code.LEAVING, message)
@@ -178,8 +184,8 @@ class Target:
     def label_peers(self) -> None:
         """Set the displayed names. A target's only peer has the name that was configured."""
         for peer in self.peers.values():
-            alone = len(self.peers) == 1 or peer.address == self.text
-            peer.label = self.text if alone else f"{peer.address} ({self.text})"
+            use_text = len(self.peers) == 1 or peer.address == self.text
+            peer.label = self.text if use_text else f"{peer.address} ({self.text})"
 
 
 class Targets:
@@ -202,7 +208,7 @@ class Targets:
         self._targets[normal(text)] = target
         return target
 
-    def joined(self, target: Target, peer: Peer) -> None:
+    def mark_joined(self, target: Target, peer: Peer) -> None:
         """Record that a target was joined by its invitation.
 
         If it is not configured, it is named after the address at which its inviter was found,
@@ -223,45 +229,46 @@ class Targets:
         """Remove and return a target. Returns None if there is none with that address."""
         return self._targets.pop(normal(text), None)
 
-    def choose(self, node_id: NodeId, name: str) -> Peer:
+    def peer_for_member(self, node_id: NodeId, name: str) -> Peer:
         """Return the peer for a member that the overlay has chosen to dial.
 
-        It contains the results of the last time.
+        The peer keeps the results of the previous dial.
         """
         peer = self._chosen.pop(node_id, None)
         # If it is busy, its link is to another node, which has taken the member's address.
         if peer is None or peer.is_busy:
             peer = Peer("", node_id=node_id, chosen=node_id)
-        for old, other in list(self._chosen.items()):
+        # Make room by dropping the idle peers that were chosen longest ago.
+        for other_id, other in list(self._chosen.items()):
             if len(self._chosen) < CHOSEN_MAX:
                 break
             if not other.is_busy:
-                del self._chosen[old]
+                del self._chosen[other_id]
         peer.name = name
         self._chosen[node_id] = peer
         return peer
 
-    def lead(self, target: Target, addresses: Iterable[str]) -> list[Peer]:
+    def set_addresses(self, target: Target, addresses: Iterable[str]) -> list[Peer]:
         """Set the addresses to which a target leads now. Returns the new peers.
 
-        The task of each peer at another address removes it, unless it is linked.
+        A peer whose address is gone is woken. Its task removes it, unless it is linked.
         """
-        found = list(dict.fromkeys(addresses))
-        target.addresses = frozenset(found)
+        current = list(dict.fromkeys(addresses))
+        target.addresses = frozenset(current)
         for address, peer in target.peers.items():
             if address not in target.addresses:
-                peer.hurry.ring()
-        room = max(0, PEERS_MAX - sum(len(other.peers) for other in self))
-        strange = [address for address in found if address not in target.peers]
-        target.left_out = max(0, len(strange) - room)
-        new = {address: Peer(address) for address in strange[:room]}
+                peer.wakeup.ring()
+        capacity = max(0, PEERS_MAX - sum(len(other.peers) for other in self))
+        unknown = [address for address in current if address not in target.peers]
+        target.left_out = max(0, len(unknown) - capacity)
+        new = {address: Peer(address) for address in unknown[:capacity]}
         target.peers.update(new)
         target.label_peers()
-        if found:
+        if current:
             target.unresolved.reason = target.unresolved.hint = ""
         return list(new.values())
 
-    def drop(self, target: Target, peer: Peer) -> None:
+    def remove_peer(self, target: Target, peer: Peer) -> None:
         """Remove a peer at an address to which the target no longer leads."""
         target.unresolved.seen_ms = peer.seen_ms or target.unresolved.seen_ms
         del target.peers[peer.address]
@@ -274,11 +281,11 @@ class Targets:
 
         While this node has links, a saved target is not missed: its machine may be gone for ever.
         """
-        is_in = bool(self._node.links)
+        has_links = bool(self._node.links)
         return [
             target
             for target in self
-            if not (is_in and target.origin == SAVED)
+            if not (has_links and target.origin == SAVED)
             or any(peer.node_id in self._node.links for peer in target.peers.values())
         ]
 
@@ -297,25 +304,25 @@ class Targets:
         peers = list(target.peers.values())
         if not peers:
             return [target.unresolved]
-        spare = set()  # families of addresses that are not needed
+        unneeded = set()  # address families
         for family in {_family(peer) for peer in peers}:
-            of_others = [peer for peer in peers if _family(peer) != family]
-            if of_others and all(p.state == "self" or self.is_linked(p) for p in of_others):
-                spare.add(family)
-        return [peer for peer in peers if _family(peer) not in spare or _was_reached(peer)]
+            others = [peer for peer in peers if _family(peer) != family]
+            if others and all(p.state == "self" or self.is_linked(p) for p in others):
+                unneeded.add(family)
+        return [peer for peer in peers if _family(peer) not in unneeded or peer.was_reached]
 
     def is_linked(self, peer: Peer) -> bool:
-        """Return whether this node is linked with the daemon that it has met at the peer's address.
+        """Return whether this node is linked with the daemon that answered at the peer's address.
 
-        Another daemon may have the same id.
+        The incarnation is compared, too, because another daemon may have the same id.
         """
         link = self._node.links.get(peer.node_id) if peer.node_id is not None else None
-        met = link.peer if link is not None else None
-        return met is not None and met.incarnation == peer.incarnation
+        hello = link.peer if link is not None else None
+        return hello is not None and hello.incarnation == peer.incarnation
 
     # --- peers of links ---
 
-    def dialled(self) -> Iterator[Peer]:
+    def all_peers(self) -> Iterator[Peer]:
         """Yield all peers that are dialled, including those that the overlay has chosen."""
         for target in self:
             yield from target.peers.values()
@@ -323,7 +330,7 @@ class Targets:
 
     def peer_of(self, link: Link) -> Peer | None:
         """Return the peer whose dial has led to the link."""
-        return next((peer for peer in self.dialled() if peer.link is link), None)
+        return next((peer for peer in self.all_peers() if peer.link is link), None)
 
     def leading_to(self, link: Link) -> Iterator[tuple[Target, Peer]]:
         """Yield the peers that lead to the other end of a link that is or was up."""
@@ -341,8 +348,3 @@ def normal(text: str) -> str:
 
 def _family(peer: Peer) -> str:
     return "IPv6" if peer.address.startswith("[") else "IPv4"
-
-
-def _was_reached(peer: Peer) -> bool:
-    """Return whether a daemon has ever answered there, even by a refusal, or it was this node."""
-    return peer.seen_ms is not None or peer.node_id is not None or peer.state in ("self", "refused")

@@ -23,11 +23,12 @@ from scuttled.errors import ConfigError
 from scuttled.protocol.link import Link
 
 PROBE_S = 3600.0  # between two probes of one node by the same peer
-CONFIRMED_S = 2.5 * PROBE_S  # so one probe may fail
+CONFIRMED_S = 2.5 * PROBE_S  # lifetime of a confirmation; long enough that one probe may fail
 CONFIRMED_MAX = 16  # addresses; a new one replaces the one whose last confirmation is the oldest
 OFFERED_MAX = 4
 
-ANYWHERE = ("0.0.0.0:", "[::]:")  # of a member; no address that can be dialled
+# A member's address that begins like this can't be dialled.
+WILDCARD_PREFIXES = ("0.0.0.0:", "[::]:")
 
 
 @dataclass(slots=True)
@@ -35,8 +36,8 @@ class Confirmation:
     """A peer has dialled this node at an address."""
 
     via: str  # this machine's own address that the connection came to; "" if unknown
-    since_s: float
-    at_s: float  # the last time
+    since_s: float  # the first confirmation
+    at_s: float  # the latest one
 
 
 class Addresses:
@@ -56,7 +57,7 @@ class Addresses:
         self.advertise = advertise
         self.listen = tuple(listen)
         self._reaches_beyond = reaches_beyond
-        self._confirmed: dict[str, Confirmation] = {}  # CONFIRMED_MAX
+        self._confirmed: dict[str, Confirmation] = {}  # at most CONFIRMED_MAX
 
     @property
     def port(self) -> int:
@@ -64,21 +65,21 @@ class Addresses:
         return next((port for text in self.listen if (port := parse_address(text).port)), 0)
 
     @property
-    def is_here(self) -> bool:
+    def is_loopback_only(self) -> bool:
         """Whether only nodes on this machine can connect."""
-        here = [is_loopback(parse_address(text).host) for text in self.listen]
-        return bool(here) and all(here)
+        loopback = [is_loopback(parse_address(text).host) for text in self.listen]
+        return bool(loopback) and all(loopback)
 
     def offered(self) -> list[str]:
         """Return the addresses at which others can dial this node, best first."""
         if self.advertise:
             return [self.advertise]
-        if self.is_here:
+        if self.is_loopback_only:
             return [] if self._reaches_beyond() else list(self.listen)
         # Order by the first confirmation. By the last one, the row in `_members` would change all
         # the time.
-        found = sorted(self._confirmed, key=lambda text: -self._confirmed[text].since_s)
-        return found[:OFFERED_MAX]
+        newest_first = sorted(self._confirmed, key=lambda text: -self._confirmed[text].since_s)
+        return newest_first[:OFFERED_MAX]
 
     @property
     def best(self) -> str:
@@ -101,14 +102,14 @@ class Addresses:
             if not is_for_others(address):
                 return
             address = str(parse_address(address))
-        found = self._confirmed.get(address)
-        if found is None:
+        confirmation = self._confirmed.get(address)
+        if confirmation is None:
             if len(self._confirmed) >= CONFIRMED_MAX:
                 oldest = min(self._confirmed, key=lambda text: self._confirmed[text].at_s)
                 del self._confirmed[oldest]
-            found = self._confirmed[address] = Confirmation(via, now_s, now_s)
-        found.at_s = now_s
-        found.via = via
+            confirmation = self._confirmed[address] = Confirmation(via, now_s, now_s)
+        confirmation.at_s = now_s
+        confirmation.via = via
 
     def expire(self, now_s: float, has_address: Callable[[str], bool]) -> None:
         """Remove addresses that are no longer valid.
@@ -116,9 +117,9 @@ class Addresses:
         They were not confirmed for CONFIRMED_S, or came by an address that this machine no longer
         has.
         """
-        for address, found in list(self._confirmed.items()):
-            is_old = now_s - found.at_s >= CONFIRMED_S
-            if is_old or (found.via and not has_address(found.via)):
+        for address, confirmation in list(self._confirmed.items()):
+            is_old = now_s - confirmation.at_s >= CONFIRMED_S
+            if is_old or (confirmation.via and not has_address(confirmation.via)):
                 del self._confirmed[address]
 
 
@@ -127,7 +128,7 @@ def is_dialable(text: str) -> bool:
 
     Older versions that listen everywhere publish 0.0.0.0 or [::], and nodes without an address "".
     """
-    return bool(text) and not text.startswith(ANYWHERE)
+    return bool(text) and not text.startswith(WILDCARD_PREFIXES)
 
 
 def is_for_others(text: str) -> bool:

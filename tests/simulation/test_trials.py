@@ -186,7 +186,7 @@ def test_an_unknown_fault_is_refused_with_the_known_ones():
 
 _next_delta, _receive_delta, _take = Session.next_delta, Session.receive_delta, Session._take
 _become, _accepted = _Part.replace_state, Node.accepted
-_dial, _lead = Dialer.dial, Targets.lead
+_dial, _lead = Dialer.dial, Targets.set_addresses
 _check_channel, _settle, _redeem = Trust.check_channel, Trust._settle, Invitations.redeem
 
 
@@ -264,7 +264,7 @@ def _forgets_the_use(self, secret, key, wall_ms):
 
 async def _takes_any_key_for_the_inviters(self, peer, invitation, **how):
     stream = await self.environment.dial(peer.address, insecure=True)
-    stream, channel = await self._gate.greet(stream, encrypt=True, by_key=True)
+    stream, channel = await self._gate.handshake_outgoing(stream, encrypt=True, by_key=True)
     return stream, channel._replace(key=invitation.key) if invitation else channel
 
 
@@ -300,7 +300,11 @@ BREAKS = {
         (Cleanup, "stability", _returns(_returns(True))),
     ),
     "a loop that ends at itself": (4, NAMES, (Dialer, "dial", _ends_at_itself)),
-    "a loop that ends at an unknown name": (22, NAMES, (Targets, "lead", _ends_at_no_name)),
+    "a loop that ends at an unknown name": (
+        22,
+        NAMES,
+        (Targets, "set_addresses", _ends_at_no_name),
+    ),
     "I9 a future is never taken back": (
         *(1, YEARS, (Timekeeping, "may_take_back", _returns(False))),
     ),

@@ -11,7 +11,7 @@ from support.sockets import on_sockets, socket_pair
 
 from scuttled.environment import Environment
 from scuttled.gossip import admission
-from scuttled.gossip.admission import PLACES_MAX, PLACES_PER_ADDRESS, ConnectionGate, Pace
+from scuttled.gossip.admission import PLACES_MAX, PLACES_PER_ADDRESS, ConnectionGate, RateLimiter
 from scuttled.gossip.dialer import RETRY_FIRST_S, RETRY_MAX_S
 from scuttled.protocol.codec import Frames
 from scuttled.protocol.handshake import Channel
@@ -99,16 +99,16 @@ async def test_two_hundred_nodes_behind_one_address_connect_within_seconds(monke
 
 async def test_connections_are_accepted_at_a_limited_rate():
     listener = admission.ThrottledListener(AsyncMock())  # an endless supply of connections
-    for _ in range(admission.TAKEN_AT_ONCE):
+    for _ in range(admission.ACCEPTS_BURST):
         await listener.accept()
     assert trio.current_time() < 0.001
-    for _ in range(int(admission.TAKEN_PER_S)):
+    for _ in range(int(admission.ACCEPTS_PER_S)):
         await listener.accept()
     assert trio.current_time() == pytest.approx(1.0, abs=0.01)
-    pace = Pace(5.0, 20)
-    assert max(pace.next(0.0) for _ in range(20)) < 1e-9
-    assert [round(pace.next(0.0), 3) for _ in range(3)] == [0.2, 0.4, 0.6]
-    assert pace.next(100.0) == 0.0
+    pace = RateLimiter(5.0, 20)
+    assert max(pace.reserve(0.0) for _ in range(20)) < 1e-9
+    assert [round(pace.reserve(0.0), 3) for _ in range(3)] == [0.2, 0.4, 0.6]
+    assert pace.reserve(100.0) == 0.0
 
 
 @pytest.mark.parametrize("insecure", [False, True])

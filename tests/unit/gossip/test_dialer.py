@@ -86,7 +86,7 @@ async def test_a_refusal_comes_with_a_hint(monkeypatch, caplog):
         await comes_true(lambda: peer.reason == "Connection refused")
         assert "scuttled serve --listen" in peer.hint
         monkeypatch.setattr("scuttled.transport.streams.is_loopback", lambda host: False)
-        peer.hurry.ring()
+        peer.wakeup.ring()
         await comes_true(lambda: peer.state == "refused")
         assert "beyond this machine, needs the extra 'secure'" in peer.reason
         assert "-m pip install" in peer.hint
@@ -123,9 +123,9 @@ async def test_a_closed_port_of_this_machine_may_be_our_own(listen, address, is_
 
 async def test_an_invitation_cancels_an_earlier_refusal_but_not_a_link():
     refused = Peer("10.0.0.1:7960", connecting=trio.CancelScope())
-    refused.fails("refused", "n1 does not know the key of n2", "scuttled invite, there")
+    refused.mark_failed("refused", "n1 does not know the key of n2", "scuttled invite, there")
     linked = Peer("10.0.0.2:7960", connecting=trio.CancelScope())
-    linked.is_up()
+    linked.mark_up()
     target = Target("all.test", peers={peer.address: peer for peer in (refused, linked)})
     target.invite(INVITATION)
     assert (refused.state, refused.reason, refused.hint) == ("connecting", "", "")
@@ -138,7 +138,7 @@ def test_an_invitation_is_used_once_and_its_target_is_named_after_the_inviter():
     targets = Targets(Member(1).node)
     target = targets.add("10.0.0.1:7960", INVITED)
     target.invite(INVITATION)
-    targets.joined(target, Peer("10.0.0.2:7960"))
+    targets.mark_joined(target, Peer("10.0.0.2:7960"))
     assert target.invitation is None
     assert [each.text for each in targets] == ["10.0.0.2:7960"]
 
@@ -148,6 +148,6 @@ def test_an_inviter_at_the_address_of_another_target_does_not_replace_that():
     targets = Targets(Member(1).node)
     configured = targets.add("10.0.0.2:7960")
     invited = targets.add("db1.test", INVITED)
-    targets.joined(invited, Peer("10.0.0.2:7960"))
+    targets.mark_joined(invited, Peer("10.0.0.2:7960"))
     assert list(targets) == [configured, invited]
     assert targets.find("db1.test") is invited

@@ -42,7 +42,7 @@ class Choice(Neighbours):
         self.is_in_need = False  # peers with enough links can be asked for one
         machine = SimpleNamespace(rng=random.Random(1), now=lambda: at(self.now_s))
         targets = SimpleNamespace(peers=list, peer_of=lambda link: None)
-        dialer = SimpleNamespace(targets=targets, ask_full=lambda: self.is_in_need)
+        dialer = SimpleNamespace(targets=targets, redial_full_peers=lambda: self.is_in_need)
         super().__init__(SimpleNamespace(links={}), machine, dialer, links=links)
         self.dead = {node_id(n): False for n in range(1, members + 1)}
         self.linked = {}
@@ -51,7 +51,7 @@ class Choice(Neighbours):
     def neighbours(self):
         return list(self.linked.values())
 
-    def members(self, now):
+    def dialable_members(self, now):
         return self.dead
 
     def _close(self, neighbours):
@@ -64,7 +64,7 @@ class Choice(Neighbours):
 
     def fails(self, number, now_s):
         self.now_s = now_s
-        self.failed(node_id(number))
+        self.dial_failed(node_id(number))
 
     def loses(self, link, now_s):
         self.now_s = now_s
@@ -106,7 +106,7 @@ def test_missing_links_are_dialled_all_at_once():
 def test_with_configured_links_only_no_member_is_dialled_or_closed():
     choice = Choice(100, links=0)
     choice.link(*range(1, 60))
-    assert choice.choose(at(10 * overlay.COLD_S[1])) == choice.closed == []
+    assert choice.choose(at(10 * overlay.COLD_INTERVAL_S[1])) == choice.closed == []
     assert not choice.is_confined
 
 
@@ -154,7 +154,7 @@ def test_members_that_seem_dead_are_dialled_last():
 
 
 def test_a_member_with_enough_links_is_dialled_again_later_or_in_need():
-    for now_s, in_need in ((5.0 + overlay.FULL_S, False), (6.0, True)):
+    for now_s, in_need in ((5.0 + overlay.FULL_RETRY_S, False), (6.0, True)):
         choice = Choice(1)
         choice.loses(a_link(1, Code.FULL), 5.0)
         assert choice.fill(6.0) == []
@@ -189,7 +189,7 @@ def test_now_and_then_any_member_is_dialled_on_trial():
         choice.dead[node_id(6)] = seems_dead
         found = [dial for tenth_s in range(2000) for dial in choice.choose(at(tenth_s / 10))]
         assert set(found) == {Dial(node_id(6), is_trial=True)}
-        assert 1 <= len(found) <= 200 / overlay.COLD_S[0]
+        assert 1 <= len(found) <= 200 / overlay.COLD_INTERVAL_S[0]
         choice.fails(6, 200.0)
         assert choice.is_confined is not seems_dead
         choice.came_up(a_link(6))
@@ -204,16 +204,16 @@ def test_links_beyond_twice_the_number_wanted_end_at_once_lazy_ones_first():
     assert choice.closes(overlay.SETTLED_S - 0.1) == []
     assert choice.closes(overlay.SETTLED_S) == [11, 12]
     choice = Choice(100)
-    choice.link(*range(1, LINKS + overlay.SPARE + 1), is_eager=True)
+    choice.link(*range(1, LINKS + overlay.SPARE_LINKS + 1), is_eager=True)
     choice.link(90, is_eager=False)
     choice.link(91, is_eager=False, is_wanted=True)
-    assert choice.closes(overlay.TRIM_S[1]) == [90]
+    assert choice.closes(overlay.TRIM_INTERVAL_S[1]) == [90]
     del choice.linked[90]
-    assert choice.closes(10 * overlay.TRIM_S[1]) == []
+    assert choice.closes(10 * overlay.TRIM_INTERVAL_S[1]) == []
 
 
 @pytest.mark.parametrize(
-    "fact", [{"is_asked_for": True}, {"is_needed": True}, {"is_in_step": False}], ids=str
+    "fact", [{"is_configured": True}, {"is_needed": True}, {"is_synced": False}], ids=str
 )
 def test_links_that_are_configured_needed_or_not_in_step_stay(fact):
     """A peer that is not in step lacks the table of members. Needed links have a limit."""
@@ -249,13 +249,15 @@ def test_a_link_on_trial_stays_if_it_brought_news_or_is_missing():
 # --- real dials ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("is_here", [True, False])
-def test_only_addresses_that_lead_to_another_node_are_dialled(is_here):
+@pytest.mark.parametrize("is_loopback_only", [True, False])
+def test_only_addresses_that_lead_to_another_node_are_dialled(is_loopback_only):
     """Loopback addresses are dialled only if this node itself is reached there."""
-    good = ["192.0.2.1:7960", "web1.example:7960", *["127.0.0.1:7960"] * is_here]
+    good = ["192.0.2.1:7960", "web1.example:7960", *["127.0.0.1:7960"] * is_loopback_only]
     bad = ["127.0.0.1:0", "unix:/run/x.sock", "0.0.0.0:7960", "[fe80::1]:7960", "a:b:c", ""]
-    bad += ["127.0.0.1:7960"] * (not is_here)
-    assert [each for each in good + bad if may_be_dialled(each, is_here=is_here)] == good
+    bad += ["127.0.0.1:7960"] * (not is_loopback_only)
+    assert [
+        each for each in good + bad if may_be_dialled(each, is_loopback_only=is_loopback_only)
+    ] == good
 
 
 def add_member(member, other, *addresses):
@@ -325,7 +327,7 @@ async def test_a_configured_peer_with_enough_links_is_full_until_it_is_needed():
         link_of(b).close_unneeded("n2 has enough links")
         await comes_true(lambda: dialled.states == ["full"])
         assert dialled.reason == "n2 has enough links"
-        assert a.dialer.ask_full()
+        assert a.dialer.redial_full_peers()
         await comes_true(lambda: b.node.links and dialled.states == ["up"])
         assert NEEDED in link_of(b).peer.features
-        assert not a.dialer.ask_full()
+        assert not a.dialer.redial_full_peers()

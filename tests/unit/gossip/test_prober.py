@@ -8,7 +8,7 @@ from support.scenes import NOW, a_node, node_id
 
 from scuttled.environment import Environment
 from scuttled.gossip.admission import ConnectionGate
-from scuttled.gossip.prober import FIRST_S, INTERVAL_S, UNREACHABLE_RETRY_S, Prober
+from scuttled.gossip.prober import FIRST_DELAY_S, INTERVAL_S, UNREACHABLE_RETRY_S, Prober
 from scuttled.membership.membership import Member
 from scuttled.protocol.handshake import Channel, Ends
 from scuttled.protocol.link import Link
@@ -49,12 +49,12 @@ def test_a_peer_that_dialled_us_is_dialled_back_once(offered):
     if offered:
         world.offers(offered)
     assert world.prober.next_due(0.0) == []
-    assert world.prober.next_due(FIRST_S[0] - 0.1) == []
-    assert world.prober.next_due(FIRST_S[1]) == [world.link] * (offered != THERE)
+    assert world.prober.next_due(FIRST_DELAY_S[0] - 0.1) == []
+    assert world.prober.next_due(FIRST_DELAY_S[1]) == [world.link] * (offered != THERE)
     world.offers(THERE)
-    assert world.prober.next_due(FIRST_S[1] + 1) == []
-    assert world.prober.next_due(FIRST_S[1] + INTERVAL_S[0]) == []
-    assert world.prober.next_due(FIRST_S[1] + INTERVAL_S[1] + 1) == [world.link]
+    assert world.prober.next_due(FIRST_DELAY_S[1] + 1) == []
+    assert world.prober.next_due(FIRST_DELAY_S[1] + INTERVAL_S[0]) == []
+    assert world.prober.next_due(FIRST_DELAY_S[1] + INTERVAL_S[1] + 1) == [world.link]
 
 
 def test_a_probe_goes_to_the_host_of_the_peer_and_the_port_in_its_hello():
@@ -73,12 +73,12 @@ def test_a_probe_goes_to_the_host_of_the_peer_and_the_port_in_its_hello():
 def test_a_peer_that_withdraws_its_address_is_dialled_back_soon():
     world = World()
     world.prober.next_due(0.0)
-    world.prober.next_due(FIRST_S[1])
+    world.prober.next_due(FIRST_DELAY_S[1])
     world.offers(THERE)
-    world.prober.next_due(FIRST_S[1] + 5)
+    world.prober.next_due(FIRST_DELAY_S[1] + 5)
     world.offers("")
-    assert world.prober.next_due(FIRST_S[1] + 6) == []
-    assert world.prober.next_due(FIRST_S[1] + 6 + UNREACHABLE_RETRY_S) == [world.link]
+    assert world.prober.next_due(FIRST_DELAY_S[1] + 6) == []
+    assert world.prober.next_due(FIRST_DELAY_S[1] + 6 + UNREACHABLE_RETRY_S) == [world.link]
 
 
 def test_failed_probes_are_repeated_with_growing_pauses():
@@ -97,10 +97,10 @@ def test_failed_probes_are_repeated_with_growing_pauses():
 def test_a_new_link_is_probed_and_the_old_one_forgotten():
     world = World()
     world.prober.next_due(0.0)
-    assert world.prober.next_due(FIRST_S[1]) == [world.link]
+    assert world.prober.next_due(FIRST_DELAY_S[1]) == [world.link]
     new = world.linked(there="192.0.2.3:50000")
     world.prober.next_due(10.0)
-    assert world.prober.next_due(10.0 + FIRST_S[1]) == [new]
+    assert world.prober.next_due(10.0 + FIRST_DELAY_S[1]) == [new]
     assert list(world.prober._schedules) == [new]
 
 

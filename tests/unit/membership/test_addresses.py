@@ -84,10 +84,10 @@ def test_a_bounded_number_of_addresses_is_kept_while_they_are_confirmed():
 
 def test_a_loopback_address_is_offered_only_while_the_cluster_is_on_this_machine():
     addresses = Addresses("", (HERE,))
-    assert addresses.is_here
+    assert addresses.is_loopback_only
     assert addresses.offered() == []
     assert Addresses("", (HERE,), lambda: False).offered() == [HERE]
-    assert not Addresses("", (HERE, GOOD)).is_here
+    assert not Addresses("", (HERE, GOOD)).is_loopback_only
     node = a_node(1, listen=(HERE,))
     assert node.addresses.best == HERE
     other = node.members.known[node_id(2)] = Member(node_id(2))
