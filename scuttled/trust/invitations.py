@@ -13,7 +13,7 @@ secrets, and never the secrets.
 
 import json
 import re
-from base64 import b64encode, urlsafe_b64decode
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -34,24 +34,27 @@ SECRET_BYTES = 16
 ADDRESSES_MAX = 8
 LINE_CHARS_MAX = 4096
 TEXT_CHARS_MAX = 4 * LINE_CHARS_MAX  # including the text around it that was pasted, too
-OPEN_MAX = 1000  # invitations that are remembered; the oldest ones that are over are dropped first
-REMEMBERED_MS = 7 * 86_400_000  # after its end, to say why it is no longer valid
+OPEN_MAX = 1000  # invitations that are remembered; the oldest invalid ones are dropped first
+REMEMBERED_MS = 7 * 86_400_000  # an expired invitation is kept so long, to explain a refusal
 USES_MAX = 10_000
 FOR_MS_MAX = 30 * 86_400_000
 
-# Keys remembered of each kind.
-REMEMBERED_MAX = 512
+REMEMBERED_MAX = 512  # keys of each kind
 
 _VERSION = 1
-# Names in the file, beside the hashes: the key of this node, and lists of keys of other nodes.
+# The file is a JSON object. Besides the hashes of the secrets, it has these entries: the key of
+# this node, and three lists of keys of other nodes.
 _KEY = "key"
-CAME = "came"  # used an invitation that was dropped since, or was a member when it showed one
+ADMITTED = "came"  # used an invitation that was dropped since, or showed one as a member
 JOINED = "joined"  # has issued an invitation that this node has used
-EXPELLED = "expelled"  # by this node
+EXPELLED = "expelled"  # was expelled by this node
+
+# Offsets in a decoded line.
 _EXPIRES_AT = 1 + KEY_BYTES + SECRET_BYTES
 _ADDRESSES_AT = _EXPIRES_AT + 5
-_ALTERNATIVES = str.maketrans("+/", "-_")
-_NOT_CODED_ENDS = re.compile(r"^[^A-Za-z0-9_-]+|[^A-Za-z0-9_-]+$")  # quotes, or the "> " of a reply
+
+# What may surround a piece of a pasted line: quotes, or the "> " of a reply.
+_PUNCTUATION = re.compile(r"^[^A-Za-z0-9_-]+|[^A-Za-z0-9_-]+$")
 
 
 class Invitation(NamedTuple):
@@ -71,12 +74,12 @@ class Invitation(NamedTuple):
             + (self.expires_ms // 1000).to_bytes(5, "big")
             + ",".join(self.addresses).encode()
         )
-        whole = body + crc32(body).to_bytes(4, "big")
-        return PREFIX + _coded(whole)
+        data = body + crc32(body).to_bytes(4, "big")
+        return PREFIX + _encode(data)
 
 
-def _coded(whole: bytes) -> str:
-    return b64encode(whole).decode().rstrip("=").translate(_ALTERNATIVES)
+def _encode(data: bytes) -> str:
+    return urlsafe_b64encode(data).decode().rstrip("=")
 
 
 def read_line(text: str) -> Invitation:
@@ -86,17 +89,17 @@ def read_line(text: str) -> Invitation:
     command around the line. Raises DataError, which never contains the secret.
     """
     visible = "".join(char for char in text[:TEXT_CHARS_MAX] if category(char) != "Cf")
-    _, *found = visible.split(PREFIX)
-    if not found:
+    _, *candidates = visible.split(PREFIX)
+    if not candidates:
         raise DataError(f"no invitation found in {len(text)} characters (it begins with {PREFIX})")
     damaged = DataError(
         "the invitation is mistyped or cut off: checksum mismatch",
         hint="copy the whole line again, or issue a new one: scuttled invite",
     )
-    whole = next(filter(None, map(_decoded, found)), None)
-    if whole is None:
+    data = next(filter(None, map(_decode, candidates)), None)
+    if data is None:
         raise damaged
-    body = whole[:-4]
+    body = data[:-4]
     if body[0] != _VERSION:
         raise DataError(
             f"unsupported invitation version {body[0]} (supported: {_VERSION})",
@@ -113,36 +116,37 @@ def read_line(text: str) -> Invitation:
         raise damaged from None
 
 
-def _decoded(text: str) -> bytes | None:
+def _decode(text: str) -> bytes | None:
     """Return body and checksum of the invitation at the start of `text`.
 
     Returns None if it is incomplete. Raises DataError if it is too long.
     """
-    coded = ""
+    # The line may be wrapped, and followed by other text. So add words until the checksum matches.
+    encoded = ""
     for word in text.split():
-        coded += _NOT_CODED_ENDS.sub("", word)
-        if len(PREFIX) + len(coded) > LINE_CHARS_MAX:
+        encoded += _PUNCTUATION.sub("", word)
+        if len(PREFIX) + len(encoded) > LINE_CHARS_MAX:
             raise DataError(
-                f"invitation too long: {len(coded)} characters (at most {LINE_CHARS_MAX})"
+                f"invitation too long: {len(encoded)} characters (at most {LINE_CHARS_MAX})"
             )
         try:
-            whole = urlsafe_b64decode(coded + "=" * (-len(coded) % 4))
+            data = urlsafe_b64decode(encoded + "=" * (-len(encoded) % 4))
         except ValueError:
             continue
-        if _coded(whole) != coded:  # the decoder ignores foreign characters, and some bits
+        if _encode(data) != encoded:  # the decoder ignores foreign characters, and some bits
             continue
-        if len(whole) >= _ADDRESSES_AT + 4 and crc32(whole[:-4]).to_bytes(4, "big") == whole[-4:]:
-            return whole
+        if len(data) >= _ADDRESSES_AT + 4 and crc32(data[:-4]).to_bytes(4, "big") == data[-4:]:
+            return data
     return None
 
 
-def _mark(secret: bytes) -> str:
+def _digest(secret: bytes) -> str:
     """Return the hash by which an invitation is stored and found. It does not reveal the secret."""
     return blake2b(secret, digest_size=16).hexdigest()
 
 
 @dataclass(slots=True)
-class Open:
+class IssuedInvitation:
     """An invitation that this node has issued."""
 
     uses: int
@@ -157,51 +161,53 @@ class Open:
 ON_DISK: Future[None] = Future()
 ON_DISK.set_result(None)
 
-# Saves the text that a function returns. The result is set when it is on disk.
-Keep = Callable[[Callable[[], str]], Future[None]]
+# Saves the text that its argument returns. The future is done when the text is on disk.
+SaveFile = Callable[[Callable[[], str]], Future[None]]
 
 
 class Invitations:
-    """The invitations that this node has issued, and the keys for which it must remember why.
+    """The invitations that this node has issued, and the keys that it has admitted or expelled.
 
-    A method that changes them returns a future. Its result is set when the change is on disk. If
-    that is a StorageError, the change was undone. Callers confirm nothing before.
+    Each method that changes them returns a future, which is done when the change is on disk. If it
+    fails with a StorageError, the change was undone. Callers must confirm nothing before that.
     """
 
-    def __init__(self, keep: Keep | None = None, kept: str = "", key: bytes = b"") -> None:
-        """`kept` is the text of an earlier run, and `key` this node's key.
+    def __init__(self, save: SaveFile | None = None, saved: str = "", key: bytes = b"") -> None:
+        """`saved` is the text of an earlier run, and `key` this node's key.
 
-        If the text belongs to another key, it is ignored. Without `keep`, nothing is saved.
+        If the text belongs to another key, it is ignored. Without `save`, nothing is saved.
         """
-        self._keep = keep
+        self._save_file = save
         self._saving = ON_DISK  # the latest change that may not be on disk yet
         self._key = key.hex()
-        self._open: dict[str, Open] = {}  # by the hash of the secret
-        self._keys: dict[str, list[str]] = {CAME: [], JOINED: [], EXPELLED: []}
+        self._issued: dict[str, IssuedInvitation] = {}  # by the hash of the secret
+        self._keys: dict[str, list[str]] = {ADMITTED: [], JOINED: [], EXPELLED: []}
         try:
-            rows: Any = json.loads(kept or "{}")
+            rows: Any = json.loads(saved or "{}")
         except (ValueError, RecursionError):
             return
         # Damaged records are left out, so no node can join by them.
         if not isinstance(rows, dict) or rows.get(_KEY, "") != self._key:
             return
-        for mark, row in rows.items():
-            if mark in self._keys and isinstance(row, list):
-                self._keys[mark] = list(filter(_is_key, row))[-REMEMBERED_MAX:]
+        for name, row in rows.items():
+            if name in self._keys and isinstance(row, list):
+                self._keys[name] = list(filter(_is_key, row))[-REMEMBERED_MAX:]
             elif isinstance(row, dict):
                 with suppress(TypeError, KeyError, ValueError, OverflowError):
                     keys = list(filter(_is_key, row["redeemed"]))
-                    self._open[mark] = Open(int(row["uses"]), int(row["expires_ms"]), keys)
+                    self._issued[name] = IssuedInvitation(
+                        int(row["uses"]), int(row["expires_ms"]), keys
+                    )
 
     def change_key(self, key: bytes) -> None:
         """Start with another key of this node. All records belong to the previous one."""
         self._key = key.hex()
-        self._open = {}
+        self._issued = {}
         self._keys = {kind: [] for kind in self._keys}
 
     def _save(self, undo: Callable[[], object]) -> Future[None]:
         """Save a change, and `undo` it if that fails."""
-        if self._keep is None:
+        if self._save_file is None:
             return ON_DISK
 
         def finish(saving: Future[None]) -> None:
@@ -210,65 +216,65 @@ class Invitations:
             if self._saving is saving:
                 self._saving = ON_DISK
 
-        saving = self._saving = self._keep(self._text)
+        saving = self._saving = self._save_file(self._to_json)
         saving.add_done_callback(finish)
         return saving
 
-    def _text(self) -> str:
-        rows: dict[str, object] = {mark: asdict(row) for mark, row in self._open.items()}
+    def _to_json(self) -> str:
+        rows: dict[str, object] = {digest: asdict(row) for digest, row in self._issued.items()}
         return json.dumps({**rows, _KEY: self._key, **self._keys}, indent=0)
 
     def give(self, secret: bytes, uses: int, expires_ms: int, wall_ms: int) -> Future[None]:
         """Record a new invitation. Raises Refused if there are too many."""
-        for mark, row in list(self._open.items()):
+        for digest, row in list(self._issued.items()):
             if wall_ms - row.expires_ms > REMEMBERED_MS:
-                self._drop(mark)
-        rows = self._open.items()
-        over = [mark for mark, row in rows if row.is_used_up or row.expires_ms < wall_ms]
-        for mark in over[: max(0, len(self._open) + 1 - OPEN_MAX)]:
-            self._drop(mark)
-        if len(self._open) >= OPEN_MAX:
+                self._drop(digest)
+        rows = self._issued.items()
+        invalid = [digest for digest, row in rows if row.is_used_up or row.expires_ms < wall_ms]
+        for digest in invalid[: max(0, len(self._issued) + 1 - OPEN_MAX)]:
+            self._drop(digest)
+        if len(self._issued) >= OPEN_MAX:
             raise Refused(f"too many open invitations (at most {OPEN_MAX})")
-        self._open[_mark(secret)] = Open(uses, expires_ms)
-        return self._save(lambda: self._open.pop(_mark(secret), None))
+        self._issued[_digest(secret)] = IssuedInvitation(uses, expires_ms)
+        return self._save(lambda: self._issued.pop(_digest(secret), None))
 
-    def _drop(self, mark: str) -> None:
+    def _drop(self, digest: str) -> None:
         """Drop an invitation, but remember the keys that used it.
 
-        The clock by which it expired long ago may be wrong.
+        It may only seem to have expired long ago, because the clock is wrong.
         """
-        self._keys[CAME] = [*self._keys[CAME], *self._open.pop(mark).redeemed][-REMEMBERED_MAX:]
+        self._keys[ADMITTED] = [*self._keys[ADMITTED], *self._issued.pop(digest).redeemed][
+            -REMEMBERED_MAX:
+        ]
 
     def redeem(self, secret: bytes, key: bytes, wall_ms: int) -> Future[None]:
         """Use the invitation with this secret for a key.
 
-        Raises Refusal if it is not valid, or no longer.
-
         Using it again with the same key does not count, because the first answer may have been
-        lost.
+        lost. Raises Refusal if the invitation is unknown, used up or expired.
         """
-        found = self._open.get(_mark(secret))
-        if found is None:
+        invitation = self._issued.get(_digest(secret))
+        if invitation is None:
             raise Refusal(Code.INVITATION, "this node did not issue that invitation")
-        if key.hex() in found.redeemed:
+        if key.hex() in invitation.redeemed:
             return self._saving
-        if found.is_used_up:
-            times = "once" if found.uses == 1 else f"{found.uses} times"
+        if invitation.is_used_up:
+            times = "once" if invitation.uses == 1 else f"{invitation.uses} times"
             raise Refusal(Code.INVITATION, f"that invitation is used up: it was valid {times}")
-        if wall_ms >= found.expires_ms:
-            ago = format_duration((wall_ms - found.expires_ms) / 1000)
+        if wall_ms >= invitation.expires_ms:
+            ago = format_duration((wall_ms - invitation.expires_ms) / 1000)
             raise Refusal(Code.INVITATION, f"that invitation expired {ago} ago")
-        found.redeemed.append(key.hex())
-        return self._save(lambda: found.redeemed.remove(key.hex()))
+        invitation.redeemed.append(key.hex())
+        return self._save(lambda: invitation.redeemed.remove(key.hex()))
 
     def note_shown(self, secret: bytes, key: bytes, wall_ms: int) -> None:
         """Remember a member that has shown a valid invitation, without counting a use."""
-        found = self._open.get(_mark(secret))
-        if found is not None and not found.is_used_up and wall_ms < found.expires_ms:
-            self.note(CAME, key)
+        invitation = self._issued.get(_digest(secret))
+        if invitation is not None and not invitation.is_used_up and wall_ms < invitation.expires_ms:
+            self.note(ADMITTED, key)
 
     def note(self, kind: str, *keys: bytes) -> Future[None]:
-        """Remember keys as JOINED or EXPELLED."""
+        """Remember keys in the list `kind`: ADMITTED, JOINED or EXPELLED."""
         known = self._keys[kind]
         new = [key.hex() for key in keys if key.hex() not in known]
         if not new:
@@ -281,15 +287,15 @@ class Invitations:
         return self._save(undo)
 
     def keys(self, kind: str) -> list[bytes]:
-        """Return the remembered keys. CAME includes all that used a valid invitation."""
+        """Return the remembered keys. ADMITTED includes all that used a valid invitation."""
         keys = list(self._keys[kind])
-        if kind == CAME:
-            keys += [key for row in self._open.values() for key in row.redeemed]
+        if kind == ADMITTED:
+            keys += [key for row in self._issued.values() for key in row.redeemed]
         return [bytes.fromhex(key) for key in keys]
 
     def count(self, wall_ms: int) -> int:
         """Return how many invitations are still valid."""
-        return sum(not row.is_used_up and wall_ms < row.expires_ms for row in self._open.values())
+        return sum(not row.is_used_up and wall_ms < row.expires_ms for row in self._issued.values())
 
 
 def _is_key(text: object) -> bool:

@@ -42,19 +42,19 @@ from scuttled.protocol.messages import Code, Hello, Proof
 from scuttled.replica.change import JSON, KIND_BITS, SLOT_AT, Slot, parse
 from scuttled.replica.signatures import KEY_BYTES, Check, Keyring, id_of_key
 from scuttled.replica.update import TIMESTAMP_MAX, Instant, NodeId, Source
-from scuttled.trust.invitations import CAME, EXPELLED, JOINED, Invitations
+from scuttled.trust.invitations import ADMITTED, EXPELLED, JOINED, Invitations
 
 KEYS = "_keys"
-# In one cluster. This limits the memory that they take on each node.
+# Statements in one cluster. This limits the memory that they take on each node.
 STATEMENTS_MAX = 20_000
 NAME_CHARS_MAX = 255
-SHOWN_DIGITS = 16  # of a key, in messages
+SHORT_KEY_DIGITS = 16  # of a key, in messages
 
-_SIGNED = b"scuttled key 1\0"
+_STATEMENT_PREFIX = b"scuttled key 1\0"
 _SIGNATURE_BYTES = 64
 _DIGEST_BYTES = 32
-# Followed by the digest of a certificate: what a node's key signs to confirm that it is its own.
-_CERTIFICATE = b"scuttled certificate 1\0"
+# To prove that a certificate is its own, a node signs this prefix and the certificate's digest.
+_PROOF_PREFIX = b"scuttled certificate 1\0"
 
 KINDS = ("admit", "join", "certify", "expel")
 
@@ -87,74 +87,72 @@ class Statement(NamedTuple):
     def signed(self) -> bytes:
         """The bytes that the signature covers."""
         kind = self.kind.encode()
-        return (
-            _SIGNED + kind + self.key + self.signer + self.at_ms.to_bytes(8, "big")
-            + self.certificate + self.name.encode()
-        )  # fmt: skip
+        at = self.at_ms.to_bytes(8, "big")
+        name = self.name.encode()
+        return _STATEMENT_PREFIX + kind + self.key + self.signer + at + self.certificate + name
 
 
 def short(key: bytes) -> str:
     """Return the beginning of a key, for messages."""
-    return key.hex()[:SHOWN_DIGITS]
+    return key.hex()[:SHORT_KEY_DIGITS]
 
 
 def read_statement(row: Slot) -> Statement | None:
     """Return the statement in a row, or None if there is none. The signature is not checked."""
     try:
-        kind, key, signer, *more = row.slot.decode("ascii").split("/")
-        facts = json.loads(row.payload)
-        name = facts["name"]
-        at_ms = facts["at_ms"]
-        found = Statement(
+        kind, key, signer, *certificate = row.slot.decode("ascii").split("/")
+        fields = json.loads(row.payload)
+        name = fields["name"]
+        at_ms = fields["at_ms"]
+        statement = Statement(
             cast(Kind, kind),
             bytes.fromhex(key),
             bytes.fromhex(signer),
             name,
             at_ms,
-            bytes.fromhex(facts["signature"]),
-            bytes.fromhex("/".join(more)),
+            bytes.fromhex(fields["signature"]),
+            bytes.fromhex("/".join(certificate)),
         )
         name.encode()  # a lone surrogate can't be signed
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return None
-    sizes = (len(found.key), len(found.signer), len(found.signature))
-    is_sound = (
+    sizes = (len(statement.key), len(statement.signer), len(statement.signature))
+    is_valid = (
         kind in KINDS
         and row.kind & KIND_BITS == JSON
         and not row.expires_ms
         and sizes == (KEY_BYTES, KEY_BYTES, _SIGNATURE_BYTES)
-        and len(found.certificate) == (_DIGEST_BYTES if kind == "certify" else 0)
-        and found.slot.encode() == row.slot  # only the form that we write
+        and len(statement.certificate) == (_DIGEST_BYTES if kind == "certify" else 0)
+        and statement.slot.encode() == row.slot  # only the form that we write
         and len(name) <= NAME_CHARS_MAX
         and type(at_ms) is int
         and 0 <= at_ms <= TIMESTAMP_MAX
     )
-    return found if is_sound else None
+    return statement if is_valid else None
 
 
-def statement_verifier(check: Check, more: Verify | None) -> Verify:
+def statement_verifier(check: Check, next_check: Verify | None) -> Verify:
     """Return a function that checks rows of `_keys`.
 
-    It returns why a row is invalid, or "" if it is valid. `more` is another check, which is made
-    last.
+    It returns why a row is invalid, or "" if it is valid. `next_check` is called last.
     """
 
-    def why_not(model: str, source: Source, record: bytes) -> str:
-        is_whole = len(record) > SLOT_AT
-        statement = read_statement(parse(record, source)) if is_whole else None
+    def verify(model: str, source: Source, record: bytes) -> str:
+        is_complete = len(record) > SLOT_AT
+        statement = read_statement(parse(record, source)) if is_complete else None
         if statement is None:
             return "that are no statement about a key"
         if not check(statement.signer, statement.signature, statement.signed):
             return "with a bad signature of a statement"
-        return more(model, source, record) if more is not None else ""
+        return next_check(model, source, record) if next_check is not None else ""
 
-    return why_not
+    return verify
 
 
 class Trust(Gate):
     """Access control of one node that has a key.
 
-    `invitations` have each key on disk before its node is admitted, joined or expelled. So `begin`
+    `invitations` saves each key to disk before its node is admitted, joined or expelled. So `begin`
     can repeat statements that a crash may have lost.
     """
 
@@ -168,20 +166,20 @@ class Trust(Gate):
         notices: Notices,
         wrote: Callable[[], None],
     ) -> None:
-        """`wrote` is called when `publish` has added a statement to the model, and calls `read`."""
+        """`wrote` is called after `publish` has added a statement. It has to call `read`."""
         self.model = model
         self.keyring = keyring
         self.invitations = invitations
         self._members = members
         self._links = links
         self._notices = notices
-        self._wrote = wrote
+        self._on_write = wrote
         self._statements: dict[str, Statement] = {}  # by slot; none is ever removed
-        self._seen = 0  # position in the log of `_keys` up to which all rows were read
+        self._cursor = 0  # position in the log of `_keys` up to which all rows were read
         self._pinned: set[bytes] = set()  # keys of inviters that this node is joining
-        self._begin_with_own_key()
+        self._recompute()
 
-    def _begin_with_own_key(self) -> None:
+    def _recompute(self) -> None:
         """Determine the known keys and the members, beginning with the key of this node."""
         # The statements of all known keys, and the same by the key that they are about.
         self.valid: list[Statement] = []
@@ -195,7 +193,7 @@ class Trust(Gate):
         # Keys that a known key has expelled, and digests of the keys of expelled certificates.
         self._expelled: set[bytes] = set()
         self._by_node = {id_of_key(self.key): self.key}  # the known keys, by node id
-        self._settle(self._statements.values())
+        self._apply_statements(self._statements.values())
 
     @property
     def key(self) -> bytes:
@@ -207,9 +205,9 @@ class Trust(Gate):
     def begin(self, wall_ms: int) -> None:
         """Read the saved statements, and repeat those that a crash may have lost."""
         self.read()
-        known: list[tuple[Kind, str]] = [("admit", CAME), ("join", JOINED), ("expel", EXPELLED)]
+        lists: list[tuple[Kind, str]] = [("admit", ADMITTED), ("join", JOINED), ("expel", EXPELLED)]
         try:
-            for kind, name in known:
+            for kind, name in lists:
                 for key in self.invitations.keys(name):
                     self.publish(kind, key, "", wall_ms)
         except Refused as error:
@@ -229,13 +227,13 @@ class Trust(Gate):
     def change_key(self) -> None:
         """Start with another key of this node, by which no node was admitted yet."""
         self.invitations.change_key(self.key)
-        self._begin_with_own_key()
+        self._recompute()
 
     def read(self) -> bool:
         """Read new rows. Returns whether there were new statements."""
         log = self.model.log
         new = []
-        start, self._seen = self._seen, log.end
+        start, self._cursor = self._cursor, log.end
         for _, record, source in log.entries(start):
             if len(self._statements) < STATEMENTS_MAX:
                 statement = read_statement(parse(record, source))
@@ -244,15 +242,15 @@ class Trust(Gate):
                     new.append(statement)
         if not new:
             return False
-        self._settle(new)
+        self._apply_statements(new)
         self.close_expelled()
         return True
 
-    def _settle(self, new: Iterable[Statement]) -> None:
+    def _apply_statements(self, new: Iterable[Statement]) -> None:
         """Update the known keys and the members by new statements, in any order."""
-        unread = deque(new)
-        while unread:
-            statement = unread.popleft()
+        queue = deque(new)
+        while queue:
+            statement = queue.popleft()
             key = statement.key
             if statement.signer not in self.known:
                 self._waiting[statement.signer].append(statement)
@@ -268,7 +266,7 @@ class Trust(Gate):
             if key not in self.known:
                 self.known.add(key)
                 self._by_node[id_of_key(key)] = key
-                unread += self._waiting.pop(key, ())
+                queue += self._waiting.pop(key, ())
 
     def close_expelled(self) -> None:
         """Close the links of expelled nodes at once: nothing more is accepted from them (I4)."""
@@ -337,26 +335,26 @@ class Trust(Gate):
         self._check_not_expelled(self._by_node.get(peer.node_id, b""), peer.name)
 
     def _check_keys(self, channel: Channel, name: str) -> None:
-        """Raise Refusal for what even an invited node must not show."""
-        shown = channel.certificate
-        if shown is not None:
-            if shown.fault:
-                raise Refusal(Code.CERTIFICATE, shown.fault)
-            self._check_not_expelled(shown.key_digest, name)
+        """Raise Refusal for a faulty certificate or an expelled key, even with an invitation."""
+        certificate = channel.certificate
+        if certificate is not None:
+            if certificate.fault:
+                raise Refusal(Code.CERTIFICATE, certificate.fault)
+            self._check_not_expelled(certificate.key_digest, name)
         self._check_not_expelled(channel.key, name)
 
     def _check_not_expelled(self, key: bytes, name: str) -> None:
         if key in self._expelled:
-            by = next(s for s in self.about(key) if s.kind == "expel")
-            message = f"{name} was expelled from this cluster by {self.name_of(by.signer)}"
+            expulsion = next(s for s in self.about(key) if s.kind == "expel")
+            message = f"{name} was expelled from this cluster by {self.name_of(expulsion.signer)}"
             raise Refusal(Code.EXPELLED, message)
 
     def prove(self, certificate: bytes) -> Proof:
-        return Proof(self.key, self.keyring.signer.sign(_CERTIFICATE + certificate))
+        return Proof(self.key, self.keyring.signer.sign(_PROOF_PREFIX + certificate))
 
     def check_proof(self, channel: Channel, proof: Proof) -> None:
         assert channel.certificate is not None
-        signed = _CERTIFICATE + channel.certificate.digest
+        signed = _PROOF_PREFIX + channel.certificate.digest
         if not self.keyring.check(proof.key, proof.signature, signed):
             raise Refusal(Code.CERTIFICATE, "the peer's certificate is not signed by its node key")
 
@@ -370,8 +368,10 @@ class Trust(Gate):
                     yield (saving := self.invitations.note(JOINED, key))
                     saving.result()
                 except StorageError as error:
-                    raise self._cannot(f"join {peer.name}", error) from None
+                    raise self._refusal(f"join {peer.name}", error) from None
             return
+
+        # The peer shows an invitation of this node.
         if not key:
             raise Refusal(Code.INVITATION, f"{self._name} does not issue invitations")
         self._check_keys(channel, peer.name)
@@ -384,12 +384,12 @@ class Trust(Gate):
             saving.result()
             is_new = self.publish("admit", key, peer.name, now.wall_ms)
         except (StorageError, Refused) as error:
-            raise self._cannot("admit nodes", error) from None
+            raise self._refusal("admit nodes", error) from None
         if is_new:
             self._notices.info(f"{peer.name} ({peer.node_id.hex()}) joined by invitation")
 
-    def _cannot(self, what: str, error: ScuttledError) -> Refusal:
-        return Refusal(Code.INVITATION, f"{self._name} can't {what}: {error.message}")
+    def _refusal(self, action: str, error: ScuttledError) -> Refusal:
+        return Refusal(Code.INVITATION, f"{self._name} can't {action}: {error.message}")
 
     def admit(self, link: Link, wall_ms: int) -> None:
         """Check the peer of a link that is about to come up, and publish what the link shows.
@@ -406,15 +406,16 @@ class Trust(Gate):
             try:
                 self.publish("join", key, link.peer.name, wall_ms)
             except Refused as error:
-                raise self._cannot(f"join {link.peer.name}", error) from None
+                raise self._refusal(f"join {link.peer.name}", error) from None
             # Once it has joined, this node accepts the statements of its inviter's cluster,
             # including those that it had read before. One of them may have expelled that very
             # inviter.
             self._check_peer(link)
-        shown = link.channel.certificate
-        if shown is not None and shown.key_digest not in self.certificates_of(key):
+
+        certificate = link.channel.certificate
+        if certificate is not None and certificate.key_digest not in self.certificates_of(key):
             # The other members then know the key of the certificate, and can expel it.
-            digest = shown.key_digest
+            digest = certificate.key_digest
             try:
                 self.publish("certify", key, link.peer.name, wall_ms, certificate=digest)
             except Refused as error:
@@ -442,8 +443,8 @@ class Trust(Gate):
         keys = (key, *self.certificates_of(key))
         yield (saving := self.invitations.note(EXPELLED, *keys))
         saving.result()
-        for each in keys:
-            self.publish("expel", each, name, wall_ms)
+        for expelled in keys:
+            self.publish("expel", expelled, name, wall_ms)
         self._members.forget(id_of_key(key), wall_ms)
         return True
 
@@ -462,7 +463,7 @@ class Trust(Gate):
             raise Refused(f"too many statements about keys (at most {STATEMENTS_MAX})")
         signature = self.keyring.signer.sign(statement.signed)
         self._write(statement._replace(signature=signature), wall_ms)
-        self._wrote()
+        self._on_write()
         return True
 
     def _write(self, statement: Statement, wall_ms: int) -> None:

@@ -187,7 +187,11 @@ def test_an_unknown_fault_is_refused_with_the_known_ones():
 _next_delta, _receive_delta, _take = Session.next_delta, Session.receive_delta, Session._take
 _become, _accepted = _Part.replace_state, Node.accepted
 _dial, _lead = Dialer.dial, Targets.set_addresses
-_check_channel, _settle, _redeem = Trust.check_channel, Trust._settle, Invitations.redeem
+_check_channel, _apply_statements, _redeem = (
+    Trust.check_channel,
+    Trust._apply_statements,
+    Invitations.redeem,
+)
 
 
 def _commits_too_early(self, bytes_max, now):
@@ -246,7 +250,7 @@ def _admits_known_keys(self, channel, *names):
 
 
 def _obeys_the_latest_statement(self, new):
-    _settle(self, new)
+    _apply_statements(self, new)
     last = {}
     for said in self._statements.values():
         if said.signer in self.known and said.at_ms >= last.get(said.key, said).at_ms:
@@ -255,11 +259,11 @@ def _obeys_the_latest_statement(self, new):
 
 
 def _forgets_the_use(self, secret, key, wall_ms):
-    keep, self._keep = self._keep, None
+    keep, self._save_file = self._save_file, None
     try:
         return _redeem(self, secret, key, wall_ms)
     finally:
-        self._keep = keep
+        self._save_file = keep
 
 
 async def _takes_any_key_for_the_inviters(self, peer, invitation, **how):
@@ -323,7 +327,11 @@ BREAKS = {
         *(0, KEYS, (Trust, "check_channel", _admits_known_keys)),
         (Trust, "check_identity", _returns(None)),
     ),
-    "members by the latest statement": (20, KEYS, (Trust, "_settle", _obeys_the_latest_statement)),
+    "members by the latest statement": (
+        20,
+        KEYS,
+        (Trust, "_apply_statements", _obeys_the_latest_statement),
+    ),
     "invitations are not kept": (13, KEYS, (SmallFiles, "save", _returns(ON_DISK))),
     "a use is not kept": (35, KEYS, (Invitations, "redeem", _forgets_the_use)),
     "an admitted node is not announced again": (

@@ -11,7 +11,14 @@ from scuttled.errors import DataError, Refused, StorageError
 from scuttled.protocol.handshake import Refusal
 from scuttled.protocol.messages import Code
 from scuttled.trust import invitations as module
-from scuttled.trust.invitations import CAME, EXPELLED, JOINED, Invitation, Invitations, read_line
+from scuttled.trust.invitations import (
+    ADMITTED,
+    EXPELLED,
+    JOINED,
+    Invitation,
+    Invitations,
+    read_line,
+)
 
 NOW = 1_800_000_000_000
 HOUR = 3_600_000
@@ -116,7 +123,7 @@ def test_uses_and_keys_are_stored_but_no_secret():
     invitations.note(JOINED, KEY)
     invitations.note(EXPELLED, OTHER)
     again = Invitations(kept_in(files), files.written[-1], KEY)
-    assert [again.keys(kind) for kind in (CAME, JOINED, EXPELLED)] == [[OTHER], [KEY], [OTHER]]
+    assert [again.keys(kind) for kind in (ADMITTED, JOINED, EXPELLED)] == [[OTHER], [KEY], [OTHER]]
     again.redeem(SECRET, KEY, NOW)
     assert "used up" in refusal(Invitations(None, files.written[-1], KEY), SECRET, THIRD)
     assert SECRET.hex() not in "".join(files.written)
@@ -137,7 +144,7 @@ def test_uses_and_keys_are_stored_but_no_secret():
 )
 def test_a_damaged_file_admits_no_machine(kept):
     found = Invitations(None, kept)
-    assert found.keys(JOINED) == found.keys(CAME) == []
+    assert found.keys(JOINED) == found.keys(ADMITTED) == []
     assert "this node did not issue that invitation" in refusal(found, SECRET, KEY)
 
 
@@ -184,10 +191,14 @@ def test_a_member_is_remembered_only_if_its_invitation_was_valid():
     invitations = given_out(keep=kept_in(files))
     invitations.note_shown(SECOND, OTHER, NOW)
     invitations.note_shown(SECRET, OTHER, NOW + HOUR)
-    assert invitations.keys(CAME) == []
+    assert invitations.keys(ADMITTED) == []
     invitations.note_shown(SECRET, OTHER, NOW)
-    assert invitations.keys(CAME) == [OTHER]
+    assert invitations.keys(ADMITTED) == [OTHER]
     invitations.redeem(SECRET, KEY, NOW)
     invitations.give(SECOND, 1, NOW + 2 * module.REMEMBERED_MS, NOW + 2 * module.REMEMBERED_MS)
     assert "this node did not issue" in refusal(invitations, SECRET, KEY)
-    assert invitations.keys(CAME) == Invitations(None, files.written[-1]).keys(CAME) == [OTHER, KEY]
+    assert (
+        invitations.keys(ADMITTED)
+        == Invitations(None, files.written[-1]).keys(ADMITTED)
+        == [OTHER, KEY]
+    )

@@ -265,7 +265,7 @@ def inviting(node, files):
     """Issue an invitation for one use."""
     invitations = node.node.trust.invitations = Invitations(key=node.key)
     invitations.give(SECRET, 1, WALL + 1000, WALL)
-    invitations._keep = partial(files.save, "invitations")
+    invitations._save_file = partial(files.save, "invitations")
     return invitations
 
 
