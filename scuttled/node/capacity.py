@@ -1,7 +1,7 @@
 """Capacity of a node: how much memory its models may take, and how much they do.
 
-Every node holds all data. So one program that writes without end would bring down all machines of a
-cluster together, and none could start again. Before that happens, writes of users are rejected,
+Every node holds all data. So one program that never stops writing would bring down all machines of
+a cluster together, and none could start again. Before that happens, writes of users are rejected,
 except those that free something, as in etcd and Redis. Updates of peers are always accepted,
 because nodes would otherwise differ for ever. So the limit should be the same on all nodes.
 
@@ -25,35 +25,35 @@ DISK_SPACE_HINT = "free disk space, or delete unused data: scuttled model ls"
 class Capacity:
     """Capacity of one node, in approximate bytes of memory."""
 
-    def __init__(self, models: Mapping[str, Scuttlebutt], most: int) -> None:
-        self.most = most
+    def __init__(self, models: Mapping[str, Scuttlebutt], max_bytes: int) -> None:
+        self.most = max_bytes
         self._models = models
-        self._counted: dict[str, int] = {}  # bytes by model, when all were last measured
-        self._all = 0  # their sum
+        self._sizes: dict[str, int] = {}  # bytes by model, when all were last measured
+        self._total = 0  # their sum
         self.is_old = True  # the next write has to measure all models again
-        self._is_granted = False
+        self._is_granted = False  # True within `granted`
         # Bytes for which the disk has room. Deletions are saved even if there is none.
         self.disk_space: float = inf
 
     def used(self) -> int:
         """Measure all models, and return their size in bytes."""
-        self._counted = {name: model.memory_bytes for name, model in self._models.items()}
-        self._all = sum(self._counted.values())
+        self._sizes = {name: model.memory_bytes for name, model in self._models.items()}
+        self._total = sum(self._sizes.values())
         self.is_old = False
-        return self._all
+        return self._total
 
     @property
     def is_full(self) -> bool:
         """Whether nothing may be added, according to the last measurement."""
         if self.is_old:
             self.used()
-        return self._all >= self.most or not self.disk_space
+        return self._total >= self.most or not self.disk_space
 
     def _disk_full_error(self, growth: int) -> StorageError:
         if not self.disk_space:
             return StorageError(f"can't write: {DISK_FULL}", hint=DISK_SPACE_HINT)
-        room = f"the disk has room for {format_bytes(int(self.disk_space))} at once"
-        message = f"write rejected: {format_bytes(growth)} is too large, {room}"
+        space = f"the disk has room for {format_bytes(int(self.disk_space))} at once"
+        message = f"write rejected: {format_bytes(growth)} is too large, {space}"
         return StorageError(message, hint=DISK_SPACE_HINT)
 
     def check(self, name: str, size: int = 1) -> None:
@@ -66,8 +66,8 @@ class Capacity:
         if max(size, 1) > self.disk_space:
             raise self._disk_full_error(size)
         model = self._models.get(name)
-        grown = 0 if model is None else model.memory_bytes - self._counted.get(name, 0)
-        if self.is_old or self._all + grown >= self.most:
+        growth = 0 if model is None else model.memory_bytes - self._sizes.get(name, 0)
+        if self.is_old or self._total + growth >= self.most:
             if (used := self.used()) >= self.most:
                 share = f"{format_bytes(used)} of {format_bytes(self.most)}"
                 message = f"write rejected: keys use {share} (storage.max_size)"
@@ -81,11 +81,11 @@ class Capacity:
         if growth > self.disk_space:
             raise self._disk_full_error(growth)
         used = self.used()
-        over = used + growth - self.most
-        if growth > 0 and over > 0:
+        excess = used + growth - self.most
+        if growth > 0 and excess > 0:
             size = f"{format_bytes(used + growth)} of {format_bytes(self.most)}"
             message = f"write rejected: keys would use {size} (storage.max_size)"
-            message = f"{message}, {format_bytes(over)} too much"
+            message = f"{message}, {format_bytes(excess)} too much"
             raise StorageError(message, hint=MEMORY_HINT)
 
     @contextmanager

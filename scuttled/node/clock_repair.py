@@ -9,7 +9,7 @@ continues as a new life:
 * *Its own updates* are written again, in order of rank, stamped a little above `limit`, the latest
   time that peers accept: they accept them some seconds later. So these updates outrank what they
   had superseded here, which peers may still hold, and the node's clock may continue to claim that.
-  It is only capped at the greatest time that is left (`sane`). This is truthful (I3): what the
+  It is only capped at the greatest time that is left (`cap`). This is truthful (I3): what the
   clock covers is in the state, or outranked there by an update that was written again.
 * *Updates of other nodes* are written again by these nodes. This node must not stamp them with the
   current time: their writer may have done so long ago, and the value may have been overwritten
@@ -21,8 +21,8 @@ continues as a new life:
   that they have. If that is below a peer's floor, this node rejoins by a RESET.
   These claims are true again as soon as each of the removed updates has a newer one in its place.
   That is so when their writers have written them again, and this node then takes clock and floor
-  back (`GivenUp`). Otherwise, if all nodes had given up their clocks, none would ever cover again
-  what was written before: it would be sent over every new link, and no deletion collected.
+  back (`GivenUpClock`). Otherwise, if all nodes had given up their clocks, none would ever cover
+  again what was written before: it would be sent over every new link, and no deletion collected.
 
 The second rule also applies if a floor lies in the future, because nodes whose clocks were ahead
 have forgotten deletions. It is not known which ones, so such a clock is never taken back. And it
@@ -31,10 +31,10 @@ have written since.
 
 Leases keep their length, and the entries of a log keep their names, so no event is delivered twice.
 
-Three things are not saved. An old value can return if a peer that holds it compares no clocks until
-its time has come. A deletion that was made in the future, and that all nodes there have forgotten
-since, may be undone. And if most of the clocks that a node compares with are behind, it restamps
-updates that were correct.
+Three things can still go wrong. An old value can return if a peer that holds it compares no clocks
+until its time has come. A deletion that was made in the future, and that all nodes there have
+forgotten since, may be undone. And if most of the clocks that a node compares with are behind, it
+restamps updates that were correct.
 
 tests/support/nodes/encounters tries these rules at random, also with each of them broken.
 """
@@ -67,10 +67,10 @@ from scuttled.replica.update import (
 )
 from scuttled.units import format_duration
 
-# Updates are written again this much above the latest time that peers accept. By its own clock, a
-# peer may hold what they had superseded at up to CATCH_UP_MS above that, or a little more until it
-# has compared clocks and takes back its own future.
-ABOVE_MS = CATCH_UP_MS + round(SETTLE_S * 1000)
+# Updates are written again this much above the latest time that peers accept, so that they outrank
+# what they had superseded. A peer may hold such updates at up to CATCH_UP_MS above that time, or a
+# little more until it has compared clocks and takes back its own future.
+RESTAMP_MARGIN_MS = CATCH_UP_MS + round(SETTLE_S * 1000)
 
 
 @dataclass(slots=True)
@@ -119,7 +119,7 @@ class TakenBack:
 
 def take_back(
     models: Collection[Scuttlebutt], author: Author, now_ms: int, limit: int
-) -> tuple[TakenBack, list[Scuttlebutt], list[DiscardedState], list["GivenUp"]]:
+) -> tuple[TakenBack, list[Scuttlebutt], list[DiscardedState], list["GivenUpClock"]]:
     """Remove everything that is stamped above `limit` from a node's models, and begin a new life.
 
     Returns the report, the models that were changed, their previous states, which are to be freed
@@ -128,32 +128,36 @@ def take_back(
     """
     author.begin_life(author.life + 1)
     report = TakenBack(now_ms, author.hlc.last // TICKS_PER_MS - now_ms, author.life)
-    sane = 0  # the greatest time that is left: a capped clock claims nothing above it
-    parts = []
+
+    # Remove the future from each model that has any.
+    cap = 0  # the greatest time that is left: a capped clock claims nothing above it
+    repairs = []
     for model in models:
-        times = [time for kept in (model.clock, model.floor) for _, time in kept.items()]
+        times = [time for vector in (model.clock, model.floor) for _, time in vector.items()]
         times += [timestamp_of(record) for _, record, _ in model.log.entries()]
-        sane = max([sane, *(time for time in times if time <= limit)])
+        cap = max([cap, *(time for time in times if time <= limit)])
         if max(times, default=0) > limit:
-            parts.append(_Part(model, author, now_ms, limit))
-    discarded = [part.replace_state(sane) for part in parts]
+            repairs.append(_ModelRepair(model, author, now_ms, limit))
+    discarded = [repair.replace_state(cap) for repair in repairs]
 
     # Give the updates of other nodes the lowest timestamps, from 1 on, so any other update of the
     # same slot outranks them. But they have to be above a CLEAR that is left, and the clock only
     # rises. So start with the lowest CLEAR.
     author.hlc.last = 0
-    for part in sorted(parts, key=lambda part: part.cleared):
-        author.hlc.observe(part.cleared)
-        report.kept_count += len(part.write(part.others, 0))
-    author.hlc.last = max(author.hlc.last, limit + ABOVE_MS * TICKS_PER_MS)
-    for part in parts:
-        for update in part.write(part.own, now_ms):
+    for repair in sorted(repairs, key=lambda repair: repair.cleared):
+        author.hlc.observe(repair.cleared)
+        report.kept_count += len(repair.write(repair.others, 0))
+
+    # Write this node's own updates again, just above `limit`.
+    author.hlc.last = max(author.hlc.last, limit + RESTAMP_MARGIN_MS * TICKS_PER_MS)
+    for repair in repairs:
+        for update in repair.write(repair.own, now_ms):
             report.note_issued(update.label)
-        report.dropped_count += part.dropped
-        if part.unclaimed and not part.model.is_system:
-            report.unclaimed.append(part.model.name)
-    given_up = [part.given_up for part in parts if part.given_up is not None]
-    return report, [part.model for part in parts], discarded, given_up
+        report.dropped_count += repair.dropped
+        if repair.unclaimed and not repair.model.is_system:
+            report.unclaimed.append(repair.model.name)
+    given_up = [repair.given_up for repair in repairs if repair.given_up is not None]
+    return report, [repair.model for repair in repairs], discarded, given_up
 
 
 class _Rewrite(NamedTuple):
@@ -164,31 +168,36 @@ class _Rewrite(NamedTuple):
     label: str  # for the report
 
 
-class _Part:
-    """A model, what is left of it, and the updates that it held in the future."""
+class _ModelRepair:
+    """The repair of one model: the updates that stay, and those to write again."""
 
     def __init__(self, model: Scuttlebutt, author: Author, now_ms: int, limit: int) -> None:
         self.model = model
+        # The updates to write again: those of this node, and those of other nodes.
         self.own: list[_Rewrite] = []
         self.others: list[_Rewrite] = []
-        self.dropped = 0
+        self.dropped = 0  # updates that are not written again
         # True if the new clock may claim nothing, so that peers send everything again.
         self.unclaimed = any(time > limit for _, time in model.floor.items())
-        self._has_forgotten = self.unclaimed  # deletions, of unknown slots
+        # True if deletions in the future were collected. Their slots are not known any more.
+        self._has_future_floor = self.unclaimed
         # Slots whose update is removed, and not written again with a current timestamp.
         self._removed: list[bytes] = []
-        self.given_up: GivenUp | None = None
-        self._left = model.blank()
+        self.given_up: GivenUpClock | None = None
+        # The new state, with the updates that are not in the future.
+        self._new_state = model.blank()
+
         bound = stamp(limit)
-        sane = []
+        kept = []
         for _, record, source in model.log.entries():
             if record[:STAMP_BYTES] <= bound:
-                sane.append(Entry(record, source))
+                kept.append(Entry(record, source))
                 continue
             if model.is_system:  # each member writes its own row again
                 self.unclaimed = True
                 self._removed.append(slot_of(record))
                 continue
+
             label = model.name
             change = record[STAMP_BYTES:]
             is_clear = is_over = False
@@ -197,7 +206,7 @@ class _Part:
                 label = model.title(slot)
                 is_clear = slot.slot == CLEAR
                 is_over = model.has_expired(slot.slot)
-                change = _renewed(record, slot, now_ms, is_over=is_over)
+                change = _change_to_rewrite(record, slot, now_ms, is_over=is_over)
                 is_over |= slot.kind == DELETED
             is_own = node_of(source) == author.node_id
             # This update had superseded others, which are gone here. No later write of this node
@@ -208,37 +217,38 @@ class _Part:
             if is_clear or (is_over and not is_own):
                 self.dropped += 1
             else:
-                again = _Rewrite((record[:STAMP_BYTES], source), change, label)
-                (self.own if is_own else self.others).append(again)
-        by_source = groupby(sane, key=attrgetter("source"))
+                rewrite = _Rewrite((record[:STAMP_BYTES], source), change, label)
+                (self.own if is_own else self.others).append(rewrite)
+
+        by_source = groupby(kept, key=attrgetter("source"))
         runs = [(source, [entry.record for entry in run]) for source, run in by_source]
-        self._left.receive(runs, bound)
+        self._new_state.receive(runs, bound)
         self.own.sort()
         self.others.sort()
 
     @property
     def cleared(self) -> int:
         """The time of the CLEAR that is left, or 0 if there is none."""
-        clear = self._left.lookup(CLEAR) if isinstance(self._left, Slots) else None
+        clear = self._new_state.lookup(CLEAR) if isinstance(self._new_state, Slots) else None
         return clear.timestamp if clear is not None else 0
 
-    def replace_state(self, sane: int) -> DiscardedState:
+    def replace_state(self, cap: int) -> DiscardedState:
         """Replace the model's state by what is left, and return the previous state.
 
         Clock and floor claim only what is still true.
         """
         model = self.model
-        left = self._left
-        # The clock may have no room for another life. An empty one has.
+        state = self._new_state
+        # If the clock has no room for the source of the new life, start with an empty one.
         self.unclaimed |= bool(self.own) and not model.has_room
-        times = {source: min(time, sane) for source, time in model.clock.items()}
+        times = {source: min(time, cap) for source, time in model.clock.items()}
         if not self.unclaimed:
-            left.clock.merge(times.items())
-            left.floor.merge(model.floor.items())
-        elif isinstance(model, Slots) and not self._has_forgotten:
-            self.given_up = GivenUp(model, times, model.floor.copy_times(), self._removed)
-        left.unclaimed = self.unclaimed
-        return model.become(left)
+            state.clock.merge(times.items())
+            state.floor.merge(model.floor.items())
+        elif isinstance(model, Slots) and not self._has_future_floor:
+            self.given_up = GivenUpClock(model, times, model.floor.copy_times(), self._removed)
+        state.unclaimed = self.unclaimed
+        return model.become(state)
 
     def write(self, updates: list[_Rewrite], wall_ms: int) -> list[_Rewrite]:
         """Write updates again, and return them, except for those that are rejected.
@@ -254,7 +264,7 @@ class _Part:
         return fitting
 
 
-def _renewed(record: bytes, slot: Slot, now_ms: int, *, is_over: bool) -> bytes:
+def _change_to_rewrite(record: bytes, slot: Slot, now_ms: int, *, is_over: bool) -> bytes:
     """Return the change to write again. A lease keeps its length, and one that is over stays so."""
     if not slot.expires_ms:
         return change_of(record)
@@ -274,7 +284,7 @@ CHECKED_PER_CALL = 4_000  # slots checked at a time: some 10 ms
 
 
 @dataclass(slots=True)
-class GivenUp:
+class GivenUpClock:
     """Clock and floor that a model gave up, because updates of other nodes were removed."""
 
     model: Slots
@@ -283,7 +293,7 @@ class GivenUp:
     # Slots of these updates. The model may lack what they had superseded, though `times` covers it.
     slots: list[bytes]
 
-    def is_true(self) -> bool:
+    def is_truthful(self) -> bool:
         """Return whether the model outranks in each slot all that the clock covers.
 
         Examines CHECKED_PER_CALL slots at most, and each of them once.
@@ -309,7 +319,7 @@ class GivenUp:
 
 # --- states that were replaced ---
 
-REPORTS_MAX = 20  # that are kept of each kind
+REPORTS_MAX = 20  # reports of each kind that are kept
 FREED_PER_CALL = 4_000  # updates freed at a time: some 5 ms, since they were not used for long
 
 
@@ -324,7 +334,7 @@ class ReplacedStates:
         self.resets_count = 0  # since the start
         self.taken_back: deque[TakenBack] = deque(maxlen=REPORTS_MAX)
         self.discarded: list[DiscardedState] = []
-        self.given_up: list[GivenUp] = []
+        self.given_up: list[GivenUpClock] = []
 
     def free_some(self) -> bool:
         """Free a part of one state. Returns True if there is more."""
@@ -333,17 +343,20 @@ class ReplacedStates:
         return bool(self.discarded)
 
     def note_taken_back(
-        self, changed: list[Scuttlebutt], discarded: list[DiscardedState], given_up: list[GivenUp]
+        self,
+        changed: list[Scuttlebutt],
+        discarded: list[DiscardedState],
+        given_up: list[GivenUpClock],
     ) -> None:
         """Keep the previous states of the models in `changed`, and the clocks that they gave up."""
         self.discarded += discarded
         names = {model.name for model in changed}
-        self.given_up = [one for one in self.given_up if one.model.name not in names] + given_up
+        self.given_up = [old for old in self.given_up if old.model.name not in names] + given_up
 
     def regain_clocks(self) -> list[Scuttlebutt]:
         """Restore the clocks that were given up and are true again. Returns their models."""
         # After a RESET, a model has the clock of a peer.
         waiting = [given_up for given_up in self.given_up if given_up.model.unclaimed]
-        ready = [given_up for given_up in waiting if given_up.is_true()]
+        ready = [given_up for given_up in waiting if given_up.is_truthful()]
         self.given_up = [given_up for given_up in waiting if given_up.slots]
         return [given_up.model for given_up in ready if given_up.restore()]

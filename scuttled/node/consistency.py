@@ -34,7 +34,7 @@ ASKS_MAX = 16  # open requests of one check to one peer
 JOBS_MAX = 256  # slices of work that wait; further requests of peers are not answered
 BUCKETS_ASKED_MAX = 16
 KEYS_MAX = 1000  # listed for each model and peer
-KEYS_BYTES_MAX = 64 << 10  # size of these keys: an answer has to hold many findings
+KEYS_BYTES_MAX = 64 << 10  # total size of these keys, since one answer has to hold many findings
 ROWS_BYTES_MAX = 512 << 10  # size of the keys in one TELL
 
 Job = Generator[None, None, None]
@@ -51,7 +51,7 @@ class Finding:
     keys: list[str] = field(default_factory=list)  # those that differ
     more: bool = False  # `keys` is not complete
     why: str = ""  # the reason if the model is not shared, such as two data types
-    asked: Link | None = None  # the link on which the peer was asked; None: not asked yet
+    asked_on: Link | None = None  # the link on which the peer was asked; None: not asked yet
     busy: bool = False  # an answer is being compared; further ones are ignored
     # The keys that differed in the previous answer, with the hash of either side.
     suspects: set[tuple[bytes, int]] = field(default_factory=set)
@@ -106,9 +106,9 @@ class ConsistencyCheck:
                 check.findings.append(finding)
                 if link.exchange.shares(name):
                     pending[name] = finding
-                elif why := link.exchange.stopped.get(name):
+                elif reason := link.exchange.stopped.get(name):
                     finding.state = "stopped"
-                    finding.why = why
+                    finding.why = reason
                 else:  # the peer does not know the model yet
                     finding.state = "behind"
         self.advance(check)
@@ -126,12 +126,12 @@ class ConsistencyCheck:
             if link is None:
                 continue
             for finding in islice(pending.values(), ASKS_MAX):
-                if finding.asked is not link:
+                if finding.asked_on is not link:
                     self._ask(check, finding, link, [])
         return check.done
 
     def _ask(self, check: Check, finding: Finding, link: Link, buckets: list[int]) -> None:
-        finding.asked = link
+        finding.asked_on = link
         link.send(Ask(check.number, finding.model, check.at_ms, buckets))
 
     def end(self, check: Check) -> None:
@@ -146,16 +146,16 @@ class ConsistencyCheck:
             return
         if isinstance(message, Ask):
             if len(self._jobs) < JOBS_MAX:
-                self._add(self._answer(link, model, message))
+                self._add_job(self._answer(link, model, message))
             return
         check = self._checks.get(message.number)
         if check is not None and link.peer is not None:
             finding = check.pending.get(link.peer.node_id, {}).get(model.name)
             if finding is not None and not finding.busy:
                 finding.busy = True
-                self._add(self._compare(check, finding, link, model, message))
+                self._add_job(self._compare(check, finding, link, model, message))
 
-    def _add(self, job: Job) -> None:
+    def _add_job(self, job: Job) -> None:
         self._jobs.append(job)
         self.work.wake()
 
@@ -176,18 +176,21 @@ class ConsistencyCheck:
 
     def _answer(self, link: Link, model: Slots, ask: Ask) -> Job:
         if ask.buckets:
-            found = yield from rows(model, frozenset(ask.buckets), ask.at_ms)
-            sent = dict(islice(found.items(), _fitting(map(_row_bytes, found), ROWS_BYTES_MAX)))
+            hashes = yield from rows(model, frozenset(ask.buckets), ask.at_ms)
+            count = _count_fitting(map(_row_bytes, hashes), ROWS_BYTES_MAX)
+            sent = dict(islice(hashes.items(), count))
             link.send(Tell(ask.number, ask.model, model.clock_hash(), ask.buckets, [], sent))
         else:
             sums = yield from fingerprint(model, ask.at_ms)
             link.send(Tell(ask.number, ask.model, model.clock_hash(), [], sums, {}))
 
     def _compare(self, check: Check, finding: Finding, link: Link, model: Slots, tell: Tell) -> Job:
+        """Compare a peer's answer with this node's model. Ask again, or complete the finding."""
         if tell.sums:
-            mine = yield from fingerprint(model, check.at_ms)
-            both = zip(mine, tell.sums, strict=True)
-            different = [bucket for bucket, (one, other) in enumerate(both) if one != other]
+            # The first answer: a sum for each bucket.
+            sums = yield from fingerprint(model, check.at_ms)
+            pairs = zip(sums, tell.sums, strict=True)
+            different = [bucket for bucket, (local, remote) in enumerate(pairs) if local != remote]
             if tell.clock != model.clock_hash():
                 finding.state = "behind"
             elif not different:
@@ -199,15 +202,17 @@ class ConsistencyCheck:
                 self._ask(check, finding, link, different[:BUCKETS_ASKED_MAX])
                 return
         else:
-            mine_rows = yield from rows(model, frozenset(tell.buckets), check.at_ms)
+            # A later answer: the hash of each key in the buckets that differ.
+            hashes = yield from rows(model, frozenset(tell.buckets), check.at_ms)
             # The peer may have had no room for all keys. Those that it left out are not missing
             # there.
             size = sum(map(_row_bytes, tell.rows)) + _row_bytes(bytes(SLOT_BYTES_MAX))
             if size > ROWS_BYTES_MAX:
-                mine_rows = {slot: mine_rows[slot] for slot in tell.rows if slot in mine_rows}
+                hashes = {slot: hashes[slot] for slot in tell.rows if slot in hashes}
                 finding.more = True
-            suspects = {*mine_rows.items()} ^ {*tell.rows.items()}
+            suspects = {*hashes.items()} ^ {*tell.rows.items()}
             if suspects and not finding.suspects:
+                # An update may be on its way, so a second answer has to confirm them.
                 finding.suspects = suspects
                 finding.busy = False
                 self._ask(check, finding, link, tell.buckets)
@@ -215,7 +220,7 @@ class ConsistencyCheck:
             keys = sorted(suspects & finding.suspects)
             names = list(dict.fromkeys(slot.decode("utf-8", "replace") for slot, _ in keys))
             finding.state = "differs" if names else "behind"  # an update was on its way
-            finding.keys = names[: min(_fitting(map(len, names), KEYS_BYTES_MAX), KEYS_MAX)]
+            finding.keys = names[: min(_count_fitting(map(len, names), KEYS_BYTES_MAX), KEYS_MAX)]
             finding.more = finding.more or len(names) > len(finding.keys)
         del check.pending[finding.node_id][finding.model]
         self.advance(check)
@@ -227,7 +232,7 @@ class Repair:
     def __init__(self, links: Mapping[NodeId, Link], models: Collection[str]) -> None:
         self._links = links
         self._models = models
-        # And its round at that time.
+        # By peer and model: the session that was told to send everything, and its round then.
         self._begun: dict[tuple[NodeId, str], tuple[Session, int]] = {}
 
     def advance(self) -> bool:
@@ -235,30 +240,32 @@ class Repair:
 
         What was lost with a link is sent on the next one.
         """
-        shared = [
-            self._is_exchanged(node_id, link, model)
+        # A list and not a generator, because `all` must not skip the start of an exchange.
+        results = [
+            self._advance_model(node_id, link, model)
             for node_id, link in self._links.items()
             for model in self._models
             if model not in link.exchange.stopped
         ]
-        return all(shared)
+        return all(results)
 
-    def _is_exchanged(self, node_id: NodeId, link: Link, model: str) -> bool:
+    def _advance_model(self, node_id: NodeId, link: Link, model: str) -> bool:
+        """Start the exchange of one model on one link, and return whether it is complete."""
         session = link.exchange.sessions.get(model)
         if session is None:  # the link has just come up
             return False
-        before, round_ = self._begun.get((node_id, model), (None, 0))
-        if before is session:
-            return session.round > round_ and session.complete and session.synced
+        begun_session, begun_round = self._begun.get((node_id, model), (None, 0))
+        if begun_session is session:
+            return session.round > begun_round and session.complete and session.synced
         if session.open:
             self._begun[node_id, model] = (session, session.round)
             link.exchange.send_whole(model)
         return False
 
 
-def _fitting(sizes: Iterable[int], most: int) -> int:
-    """Return how many of the first items have a total size of at most `most` bytes."""
-    return sum(total <= most for total in accumulate(sizes))
+def _count_fitting(sizes: Iterable[int], limit: int) -> int:
+    """Return how many of the first items have a total size of at most `limit` bytes."""
+    return sum(total <= limit for total in accumulate(sizes))
 
 
 def _row_bytes(slot: bytes) -> int:

@@ -6,12 +6,12 @@ others accept (I9), because the wall clock was ahead once and timestamps only ri
 alone does not show whether it was wrong then, or is wrong now. So what this node wrote in the
 future is taken back (clock_repair.py) only if
 
-* the wall clock shows a time at which this program existed. That of a machine that has just
-  started, and does not know the time yet, shows an earlier one;
+* the wall clock shows a time at which this program existed. A machine that has just started, and
+  does not know the time yet, shows an earlier one;
 * of the clocks that were measured since the last jump, including this node's own, more agree with
-  it than differ from it. At least one other clock has to agree, so a node alone waits. That of
+  it than differ from it. At least one other clock has to agree, so a node alone waits. A peer on
   the same machine does not count, unless the whole cluster is there;
-* a peer that agrees is itself not ahead. If all that agree hold a future, too, all clocks may be
+* a peer that agrees has no future of its own. If all that agree have one, too, all clocks may be
   behind for a while (a site that comes back from a power cut). Then the node waits longer, so that
   they can be set.
 
@@ -35,13 +35,13 @@ JUMP_MS = FLOOR_MS
 # A future that exceeds the allowed skew by less than this is left alone: it will soon be over.
 CATCH_UP_MS = 2000
 PLAUSIBLE_MS = 1_577_836_800_000  # 2020-01-01: scuttled did not exist before
-ASK_S = 1.0  # between two measurements of a linked peer's clock, while they matter
+ASK_INTERVAL_S = 1.0  # between two measurements of a linked peer's clock, while they matter
 # How long a measured clock counts; a peer that refuses us is dialled every 30 s.
 MEASUREMENT_S = 45.0
-CLOCKS_MAX = 1024  # clocks; a stranger can send HELLO with any id
+CLOCKS_MAX = 1024  # remembered clocks of peers; any stranger can send a HELLO with a new id
 # How long clocks have to agree before the future is taken back, so that others can join in.
 SETTLE_S = 2.0
-DOUBT_S = 15.0  # the same, while no peer that agrees is known to be without a future
+SLOW_SETTLE_S = 15.0  # the same, while no peer that agrees is known to be without a future
 CLOCK_HINT = "synchronize the clocks of all machines with NTP: timedatectl"
 
 
@@ -67,7 +67,7 @@ class Timekeeping:
         # The same for the last time. At first, this is the time without a daemon.
         self._skipped = range(0)
         # Our latest timestamp before the first call of `look`, in ms.
-        self._known_ms = 0
+        self._start_hlc_ms = 0
         # Wall clock minus steady clock, at the last call of `look`.
         self._offset_ms: float | None = None
         # The latest clock of each peer, at most CLOCKS_MAX. Each is dropped after MEASUREMENT_S.
@@ -83,7 +83,7 @@ class Timekeeping:
         offset_ms = now.wall_ms - steady_s * 1000
         if self._offset_ms is None:
             self._offset_ms = offset_ms
-            self._skipped = range(self._known_ms, now.wall_ms + 1)
+            self._skipped = range(self._start_hlc_ms, now.wall_ms + 1)
         jump_ms = round(offset_ms - self._offset_ms)
         self._offset_ms = offset_ms
         if abs(jump_ms) < JUMP_MS:
@@ -100,8 +100,10 @@ class Timekeeping:
 
         Request new ones while they matter. Call this often: it forgets old measurements.
         """
-        old_s = now.mono_s - MEASUREMENT_S
-        self._clocks = {n: heard for n, heard in self._clocks.items() if heard.at_s >= old_s}
+        oldest_s = now.mono_s - MEASUREMENT_S
+        self._clocks = {
+            peer: clock for peer, clock in self._clocks.items() if clock.at_s >= oldest_s
+        }
         for link in links:
             assert link.peer is not None
             measured_s = link.heartbeat.measured_s or link.began.mono_s
@@ -110,7 +112,7 @@ class Timekeeping:
                 self.note_clock(
                     link.peer.node_id, link.peer.name, link.heartbeat.skew_ms, now.mono_s
                 )
-            if (is_old or self.ahead_ms) and now.mono_s - measured_s >= ASK_S:
+            if (is_old or self.ahead_ms) and now.mono_s - measured_s >= ASK_INTERVAL_S:
                 link.ask_time(now)
 
     def note_clock(self, peer: NodeId | str, name: str, skew_ms: float, at_s: float) -> None:
@@ -124,7 +126,7 @@ class Timekeeping:
     def measure(self, hlc_ms: int, wall_ms: int) -> None:
         """Determine whether our timestamps are too far ahead."""
         if self._offset_ms is None:
-            self._known_ms = hlc_ms
+            self._start_hlc_ms = hlc_ms
         ahead_ms = hlc_ms - wall_ms
         self.ahead_ms = ahead_ms if ahead_ms > self.max_skew_ms + CATCH_UP_MS else 0
         if not self.ahead_ms:
@@ -138,98 +140,104 @@ class Timekeeping:
         """
         if not self.ahead_ms:
             return False
-        agree = len(self._agree())
-        differ = len(self._differ())
-        if now.wall_ms < PLAUSIBLE_MS or not agree or agree + 1 <= differ:
+        agreeing = len(self._agreeing())
+        differing = len(self._differing())
+        if now.wall_ms < PLAUSIBLE_MS or not agreeing or agreeing + 1 <= differing:
             self._agreed_s = None
             return False
         if self._agreed_s is None:
             self._agreed_s = now.mono_s
         limit = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
-        vouched = any(link.exchange.is_below(limit) for link in links)
-        if now.mono_s - self._agreed_s < (SETTLE_S if vouched else DOUBT_S):
+        is_vouched = any(link.exchange.is_below(limit) for link in links)
+        if now.mono_s - self._agreed_s < (SETTLE_S if is_vouched else SLOW_SETTLE_S):
             return False
         self._agreed_s = None
         return True
 
-    def _agree(self) -> list[_PeerClock]:
-        return [heard for heard in self._clocks.values() if abs(heard.skew_ms) <= self.max_skew_ms]
+    def _agreeing(self) -> list[_PeerClock]:
+        return [clock for clock in self._clocks.values() if abs(clock.skew_ms) <= self.max_skew_ms]
 
-    def _differ(self) -> list[_PeerClock]:
-        """Return the peers whose clocks differ: those known by id or by address, if these are more.
+    def _differing(self) -> list[_PeerClock]:
+        """Return the clocks that differ from ours.
 
-        One peer may be in both groups.
+        One peer may be recorded twice: by its id with a measured skew, and by its address with an
+        unknown one. So only the larger of these two groups is returned.
         """
-        differ = [heard for heard in self._clocks.values() if abs(heard.skew_ms) > self.max_skew_ms]
-        known = [heard for heard in differ if heard.skew_ms < inf]
-        return known if 2 * len(known) >= len(differ) else [h for h in differ if h not in known]
+        differing = [
+            clock for clock in self._clocks.values() if abs(clock.skew_ms) > self.max_skew_ms
+        ]
+        measured = [clock for clock in differing if clock.skew_ms < inf]
+        unmeasured = [clock for clock in differing if clock not in measured]
+        return measured if len(measured) >= len(unmeasured) else unmeasured
 
     # --- messages ---
 
     @property
     def trouble(self) -> str:
-        """Why no other node gets what is written here, if clocks are the cause; else ""."""
+        """Why other nodes do not get this node's writes, if clocks are the cause; else ""."""
         return self.future or self.outlier
 
     @property
     def outlier(self) -> str:
         """Why no peer is linked, if that is because most clocks differ from ours; else ""."""
-        differ = self._differ()
-        if not differ or len(self._agree()) >= len(differ):
+        differing = self._differing()
+        if not differing or len(self._agreeing()) >= len(differing):
             return ""
-        skew_ms = max((heard.skew_ms for heard in differ), key=abs)
-        how = "differs too much from"
+        skew_ms = max((clock.skew_ms for clock in differing), key=abs)
+        relation = "differs too much from"
         if skew_ms < inf:
-            how = f"is {_span(skew_ms)} {'behind' if skew_ms > 0 else 'ahead of'}"
-        return f"the wall clock of this machine {how} that of {_names(differ)}"
+            relation = f"is {_duration(skew_ms)} {'behind' if skew_ms > 0 else 'ahead of'}"
+        return f"the wall clock of this machine {relation} that of {_names(differing)}"
 
     @property
     def future(self) -> str:
         """What is wrong with our timestamps, and what has to happen; "" if nothing is."""
         if not self.ahead_ms:
             return ""
-        what = (
-            f"writes of this node are stamped {_span(self.ahead_ms)} ahead of its wall clock, so "
-            "other nodes reject them: the clock was ahead, or is behind now"
+        problem = (
+            f"writes of this node are stamped {_duration(self.ahead_ms)} ahead of its wall clock, "
+            "so other nodes reject them: the clock was ahead, or is behind now"
         )
         if self.outlier:
-            return f"{what}; they are restamped once most peers' clocks agree with this one"
+            return f"{problem}; they are restamped once most peers' clocks agree with this one"
         if self._agreed_s is None:
-            return f"{what}; they are restamped once a peer with a matching clock is linked"
-        return f"{what}; they are being restamped: the clock matches {_names(self._agree())}"
+            return f"{problem}; they are restamped once a peer with a matching clock is linked"
+        return f"{problem}; they are being restamped: the clock matches {_names(self._agreeing())}"
 
     def unseen(self, ttl_ms: int) -> str:
         """Return a warning for a key that is written now, if some peers will never show it.
 
         Their clocks are further ahead than its TTL. Returns "" if there are none.
         """
-        ahead = [h for h in self._clocks.values() if ttl_ms <= h.skew_ms <= self.max_skew_ms]
+        ahead = [
+            clock for clock in self._clocks.values() if ttl_ms <= clock.skew_ms <= self.max_skew_ms
+        ]
         if not ahead:
             return ""
-        skew = _span(max(heard.skew_ms for heard in ahead))
+        skew = _duration(max(clock.skew_ms for clock in ahead))
         message = f"never visible on {_names(ahead)}: the clock there is {skew} ahead"
-        return f"{message}, and the TTL is {_span(ttl_ms)}"
+        return f"{message}, and the TTL is {_duration(ttl_ms)}"
 
 
-def _names(heard: list[_PeerClock]) -> str:
-    return format_names(sorted(peer.name for peer in heard))
+def _names(clocks: list[_PeerClock]) -> str:
+    return format_names(sorted(peer.name for peer in clocks))
 
 
-def _span(ms: float) -> str:
+def _duration(ms: float) -> str:
     return format_duration(abs(ms) / 1000)
 
 
 # --- leases ---
 #
-# A lease names its end by the wall clock of the node that set it. If that clock is set while the
-# daemon runs (NTP comes after the start, and finds 1970), the lease would end at once, or years
-# too late. So the node issues it again with the time that is left. It does so for the leases it
-# has set itself by the old clock: since this start, or in the years before the machine knew the
-# time. The leases of other nodes are theirs to issue again, and arrive like any other update.
+# The end of a lease is a time on the wall clock of the node that set it. If that clock is set while
+# the daemon runs (NTP comes after the start, and finds 1970), the lease would end at once, or years
+# too late. So the node issues it again with the time that is left. It does so for the leases that
+# it has set by the old clock: since this start, or before the machine knew the time. Other nodes
+# issue their own leases again, and these arrive like any other update.
 #
-# A lease that has ended stays ended when the clock is set back before its end. The node that set
-# it issues it again as one that is over, since other nodes may not have seen its end. Where a
-# clock had jumped far ahead, what ended by that jump had time left, and is shown again.
+# A lease that has ended stays ended when the clock is set back before its end. The node that set it
+# issues it again as an ended one, since other nodes may not have seen its end. The exception is a
+# lease that was ended by a large jump ahead: it had time left, so it is shown again.
 
 # A lease that has ended with more time left than this was ended by a clock that was wrong by hours.
 LEAP_MS = 3_600_000
@@ -242,7 +250,7 @@ def renew_leases(model: Slots, since: int, jump_ms: int, wall_ms: int) -> bool:
     """
     before_ms = wall_ms - jump_ms
 
-    def is_ours(position: int, lease: Slot) -> bool:
+    def needs_renewal(position: int, lease: Slot) -> bool:
         if lease.source != model.author.source or lease.expires_ms <= before_ms:
             return False
         no_time_yet = max(before_ms, lease.timestamp // TICKS_PER_MS) < PLAUSIBLE_MS
@@ -251,17 +259,17 @@ def renew_leases(model: Slots, since: int, jump_ms: int, wall_ms: int) -> bool:
     changes = [
         lease.ending(max(lease.expires_ms + jump_ms, 1))
         for position, lease in model.leases()
-        if is_ours(position, lease)
+        if needs_renewal(position, lease)
     ]
     if changes:
         model.write_all(changes, wall_ms)
     return bool(changes)
 
 
-def keep_ended(model: Slots, wall_ms: int, leapt: range | None = None) -> bool:
+def keep_ended(model: Slots, wall_ms: int, skipped: range | None = None) -> bool:
     """Keep ended leases ended, although the wall clock says that they have time left.
 
-    Returns whether any was written, or is shown again. `leapt` is the time that the clock skipped
+    Returns whether any was written, or is shown again. `skipped` is the time that the clock skipped
     when it was set the time before last, or while the daemon was not running. Leases that were due
     within it did not end because time has passed. It is None when the daemon starts.
     """
@@ -271,11 +279,11 @@ def keep_ended(model: Slots, wall_ms: int, leapt: range | None = None) -> bool:
         if lease.expires_ms < wall_ms + JUMP_MS:
             continue  # about to end on all nodes
         is_long = lease.expires_ms > wall_ms + LEAP_MS
-        if leapt is not None and lease.expires_ms in leapt:
+        if skipped is not None and lease.expires_ms in skipped:
             if is_long:
                 model.revive(lease.slot)
                 has_revived = True
-        elif node_of(lease.source) == model.author.node_id and not (leapt is None and is_long):
+        elif node_of(lease.source) == model.author.node_id and not (skipped is None and is_long):
             changes.append(lease.ending(wall_ms))
     if changes:
         model.write_all(changes, wall_ms)

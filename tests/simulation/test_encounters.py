@@ -91,8 +91,12 @@ def test_the_runs_reach_what_they_test():
 # unit/membership/test_cleanup, test_queries and unit/replica/test_rejoin have the cases that
 # random runs do not reach.
 
-_Part = clock_repair._Part
-_sort_out, _replace_state, _write = _Part.__init__, _Part.replace_state, _Part.write
+_ModelRepair = clock_repair._ModelRepair
+_sort_out, _replace_state, _write = (
+    _ModelRepair.__init__,
+    _ModelRepair.replace_state,
+    _ModelRepair.write,
+)
 _live_as = Author.begin_life
 _stability, _collect = Cleanup.stability, Slots.collect
 _receive_delta, _database_part = Session.receive_delta, durability.database_part
@@ -173,17 +177,17 @@ BREAKS = {
     "taken back whatever peers say": (
         *(Futures, 612, Timekeeping, "may_take_back", lambda self, links, now: self.ahead_ms > 0),
     ),
-    "the clock claims what is gone": (Futures, 612, _Part, "replace_state", _claims_all),
-    "the clock is not capped": (Futures, 612, _Part, "replace_state", _claims_the_future),
+    "the clock claims what is gone": (Futures, 612, _ModelRepair, "replace_state", _claims_all),
+    "the clock is not capped": (Futures, 612, _ModelRepair, "replace_state", _claims_the_future),
     "a clock is given up for ever": (
         *(SharedFutures, 10, clock_repair.ReplacedStates, "regain_clocks", lambda self: []),
     ),
     "own writes are dropped": (
-        *(Futures, 612, _Part, "write"),
+        *(Futures, 612, _ModelRepair, "write"),
         lambda self, updates, wall_ms: [] if wall_ms else _write(self, updates, wall_ms),
     ),
     "others' writes are issued as own ones": (
-        *(Futures, 167, _Part, "__init__", _issues_what_others_wrote),
+        *(Futures, 167, _ModelRepair, "__init__", _issues_what_others_wrote),
     ),
     "the life stays the same": (Futures, 612, Author, "begin_life", _lives_on),
     "a commit below a refused update": (

@@ -13,7 +13,7 @@ from scuttled.errors import UsageError
 from scuttled.gossip.dialer import Dialer
 from scuttled.gossip.targets import Peer, Targets
 from scuttled.membership.cleanup import Cleanup
-from scuttled.node.clock_repair import _Part
+from scuttled.node.clock_repair import _ModelRepair
 from scuttled.node.node import Node
 from scuttled.node.timekeeping import Timekeeping
 from scuttled.protocol import link, progress, session
@@ -185,7 +185,7 @@ def test_an_unknown_fault_is_refused_with_the_known_ones():
 # --- rules, each broken on purpose ---------------------------------------------------------------
 
 _next_delta, _receive_delta, _take = Session.next_delta, Session.receive_delta, Session._take
-_become, _accepted = _Part.replace_state, Node.accepted
+_become, _accepted = _ModelRepair.replace_state, Node.accepted
 _dial, _lead = Dialer.dial, Targets.set_addresses
 _check_channel, _apply_statements, _redeem = (
     Trust.check_channel,
@@ -313,7 +313,7 @@ BREAKS = {
         *(1, YEARS, (Timekeeping, "may_take_back", _returns(False))),
     ),
     "I3 a clock claims what is still in the future": (
-        *(1, YEARS, (_Part, "replace_state", _claims_the_future)),
+        *(1, YEARS, (_ModelRepair, "replace_state", _claims_the_future)),
     ),
     "a key that has expired is shown again": (
         *(9, Faults.named(["back"])),

@@ -31,14 +31,14 @@ from scuttled.models.log import Log
 from scuttled.models.map import Map
 from scuttled.node import clock_repair
 from scuttled.node.clock_repair import (
-    ABOVE_MS,
     FREED_PER_CALL,
     REPORTS_MAX,
+    RESTAMP_MARGIN_MS,
     ReplacedStates,
     TakenBack,
     take_back,
 )
-from scuttled.node.timekeeping import CATCH_UP_MS, DOUBT_S, SETTLE_S
+from scuttled.node.timekeeping import CATCH_UP_MS, SETTLE_S, SLOW_SETTLE_S
 from scuttled.protocol.handshake import Channel
 from scuttled.protocol.messages import Code
 from scuttled.replica.change import CLEAR, slot_of
@@ -52,7 +52,7 @@ from scuttled.replica.version_vector import Clock
 DAY = 86_400_000
 YEAR = 365 * DAY
 LIMIT = (WALL + 60_000) * TICKS_PER_MS
-ISSUED = LIMIT + ABOVE_MS * TICKS_PER_MS  # own updates are written again just above this
+ISSUED = LIMIT + RESTAMP_MARGIN_MS * TICKS_PER_MS  # own updates are written again just above this
 
 
 def an_author_ahead():
@@ -340,7 +340,7 @@ def test_the_summary_of_a_report_names_all_its_counts():
 
 
 AGREED = at(SETTLE_S + 0.1)
-ACCEPTED = at(SETTLE_S + 0.2 + ABOVE_MS / 1000)  # what was written again then
+ACCEPTED = at(SETTLE_S + 0.2 + RESTAMP_MARGIN_MS / 1000)  # what was written again then
 
 
 def ahead(*, disk=None):
@@ -418,7 +418,7 @@ def test_if_all_nodes_were_ahead_their_clocks_still_cover_what_was_written_befor
         write(node, node.settings.name, wall_ms=WALL + DAY)
     line.settle(Instant(1.0, WALL + DAY))
     assert default(one).clock == default(two).clock
-    tend(line, NOW, at(1), at(DOUBT_S + 2))
+    tend(line, NOW, at(1), at(SLOW_SETTLE_S + 2))
     assert [node.replaced.taken_back[0].unclaimed for node in nodes] == [["default"]] * 2
     line = Line(one, two, at(30))
     for second in (30, 31, 32):

@@ -149,7 +149,7 @@ def test_only_what_this_run_has_written_to_slots_is_written_again():
     assert changed == [kept, full, dropped, rows, longest]
     again = [(m, slot_of(r)) for m in changed for _, r, by in entries(m.log) if by == author.source]
     assert again == [(kept, b"new")]
-    assert past.had(kept) == 0, "of its new life"
+    assert past.complete_until(kept) == 0, "of its new life"
 
 
 def test_a_clock_that_goes_back_a_little_is_no_reset():

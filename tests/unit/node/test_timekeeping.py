@@ -7,10 +7,10 @@ from support.scenes import SKEW_MS, WALL, Line, a_map, a_node, linked, pull, put
 
 from scuttled.node.timekeeping import (
     CLOCKS_MAX,
-    DOUBT_S,
     MEASUREMENT_S,
     PLAUSIBLE_MS,
     SETTLE_S,
+    SLOW_SETTLE_S,
     Timekeeping,
     keep_ended,
     renew_leases,
@@ -52,11 +52,11 @@ def may_take_back(time, *seconds, wall_ms=WALL):
 def test_the_future_is_taken_back_when_more_clocks_agree_than_differ(agree, differ, taken):
     """The node waits longer than usual, since all peers that agree may be ahead, too."""
     time = ahead(agree, differ)
-    assert SETTLE_S < DOUBT_S
-    assert may_take_back(time, 0, SETTLE_S + 0.1, DOUBT_S + 0.1) == [False, False, taken]
+    assert SETTLE_S < SLOW_SETTLE_S
+    assert may_take_back(time, 0, SETTLE_S + 0.1, SLOW_SETTLE_S + 0.1) == [False, False, taken]
     before = PLAUSIBLE_MS - 1_000_000  # this program existed: such a clock is never believed
     time = ahead(agree, differ, wall_ms=before)
-    assert may_take_back(time, 0, DOUBT_S + 1, wall_ms=before) == [False, False]
+    assert may_take_back(time, 0, SLOW_SETTLE_S + 1, wall_ms=before) == [False, False]
 
 
 def test_clocks_measured_before_a_jump_do_not_count():
@@ -66,7 +66,7 @@ def test_clocks_measured_before_a_jump_do_not_count():
     note_clocks(time, 3, 0)
     assert time.look(at(1, WALL - YEAR), 1.0) == -YEAR
     note_clocks(time, 3, 0, at_s=0.5)  # measured before
-    assert may_take_back(time, 1, DOUBT_S + 1) == [False, False]
+    assert may_take_back(time, 1, SLOW_SETTLE_S + 1) == [False, False]
     time = Timekeeping(SKEW_MS)
     for second in range(100):
         assert time.look(Instant(second / 10, WALL + second * 1010), float(second)) == 0
@@ -98,7 +98,7 @@ def test_clocks_that_were_measured_long_ago_do_not_count():
     note_clocks(time, 1, 2 * CLOCKS_MAX)
     assert len(time._clocks) == CLOCKS_MAX, "those of strangers are bounded"
     note_clocks(time, 1, 0, at_s=1.0)
-    assert len(time._agree()) == 1, "and drop no known one"
+    assert len(time._agreeing()) == 1, "and drop no known one"
 
 
 def test_peers_whose_clocks_differ_are_named_with_the_distance():
