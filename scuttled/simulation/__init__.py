@@ -10,11 +10,14 @@ streams, threads) is passed in: see `scuttled.environment`. Its tasks run under 
 clock that jumps. The seed decides which of the tasks that are ready runs first. The same seed gives
 the same bytes at the same times, in any process.
 
-    world      what can go wrong; virtual time       nemesis    injects faults
-    machine    a daemon, its disk and its clock      network    streams that wait, break; keys
-    admission  who is invited, expelled, and when    workload   programs that write and watch
-    history    all writes and invitations, and their rules
-    trial      one run: safety, then liveness; or thousands of them
+    trial      one run (safety, then liveness), or thousands of them; begin here
+    world      the list of faults, virtual time, and the state that a run shares
+    machine    a daemon, its disk and its clock
+    network    streams that are delayed or break; stand-ins for keys and TLS
+    workload   programs that write and watch
+    nemesis    injects faults
+    admission  invites and expels machines
+    history    records all writes and invitations, and checks nodes against them
 
 `tests/support/nodes` runs nodes and links without I/O. That is much faster, so it searches for rare
 gaps in the rules of replication.

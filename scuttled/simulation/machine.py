@@ -28,7 +28,7 @@ from scuttled.runtime.error_text import first_error
 from scuttled.runtime.signals import Signals
 from scuttled.runtime.threads import Worker
 from scuttled.runtime.wakeup import InlineBatch
-from scuttled.simulation.history import Gatekeeper, Witness
+from scuttled.simulation.history import TrustChecker, Witness
 from scuttled.simulation.network import (
     SimulatedListener,
     SimulatedStream,
@@ -42,9 +42,9 @@ from scuttled.transport.tls import Credentials
 
 # --- the disk: a real state directory, of which a power cut may take what was not synced ---
 #
-# The storage of a daemon runs on it unchanged. What a disk holds at an instant is kept as bytes.
-# So a kill can restore what was there at that moment, whatever the dying daemon still wrote, and
-# a backup can replace what was written since.
+# The storage of a daemon runs on it unchanged. A snapshot of the directory is kept as bytes. So a
+# kill can restore what was there at that moment, whatever the dying daemon still wrote, and a
+# backup can replace what was written since.
 
 WAL = f"{FILE}-wal"
 PAGE_BYTES = 4096
@@ -68,7 +68,7 @@ class Disk:
         files = (p for p in self.path.iterdir() if not p.name.endswith(("-shm", RESERVE)))
         return {path.name: path.read_bytes() for path in sorted(files)}
 
-    def put_back(self, contents: Contents) -> None:
+    def restore(self, contents: Contents) -> None:
         """Restore `contents` into the existing files.
 
         They stay the same files, so the directory does not look like a copy of another one.
@@ -91,24 +91,26 @@ class Disk:
             (self.path / name).write_bytes(data)
 
 
-def torn(contents: Contents, rng: random.Random, synced: int) -> Contents:
+def after_power_cut(contents: Contents, rng: random.Random, synced: int) -> Contents:
     """Return what a power cut leaves of `contents`.
 
     The write-ahead log keeps its first `synced` bytes. Of the rest, and of the journal, any part
     may be left.
     """
-    left = dict(contents)
+    remaining = dict(contents)
     for name, log in contents.items():
         if name == WAL or name.startswith(JOURNAL):
             kept = log[:synced] if name == WAL else b""
-            loose = bytearray(log[len(kept) :])
-            if loose and rng.random() < 0.7:
-                del loose[rng.randrange(len(loose)) :]
+            unsynced = bytearray(log[len(kept) :])
+            # Cut off the end of the unsynced part, and zero up to two of its pages.
+            if unsynced and rng.random() < 0.7:
+                del unsynced[rng.randrange(len(unsynced)) :]
             for _ in range(rng.randrange(3)):
-                at = rng.randrange(len(loose) // PAGE_BYTES + 1) * PAGE_BYTES
-                loose[at : at + PAGE_BYTES] = bytes(len(loose[at : at + PAGE_BYTES]))
-            left[name] = kept + loose
-    return left
+                offset = rng.randrange(len(unsynced) // PAGE_BYTES + 1) * PAGE_BYTES
+                page = slice(offset, offset + PAGE_BYTES)
+                unsynced[page] = bytes(len(unsynced[page]))
+            remaining[name] = kept + unsynced
+    return remaining
 
 
 # --- what a daemon takes from outside ---
@@ -135,11 +137,11 @@ class VirtualWorker(Worker):
         self._work = work
         delay_s = self._delay_s()
         if delay_s:
-            trio.lowlevel.spawn_system_task(self._later, work, delay_s)
+            trio.lowlevel.spawn_system_task(self._finish_later, work, delay_s)
         else:
             self._finish()
 
-    async def _later(self, work: Callable[[], object], delay_s: float) -> None:
+    async def _finish_later(self, work: Callable[[], object], delay_s: float) -> None:
         await trio.sleep(delay_s)
         is_killed = self._scope is not None and self._scope.cancel_called
         if self._work is work and not is_killed:
@@ -167,8 +169,8 @@ class VirtualEnvironment(Environment):
     Subclasses add the clock, the disk and the names of a machine.
     """
 
-    def __init__(self, site: World, rng: random.Random) -> None:
-        self.site = site
+    def __init__(self, world: World, rng: random.Random) -> None:
+        self.world = world
         self.rng = rng
         self.environ = {}
         self.inherited = {}
@@ -194,10 +196,10 @@ class VirtualEnvironment(Environment):
         return True
 
     def make_keyring(self, seed: bytes) -> Keyring:
-        return self.site.locksmith.make_keyring(seed)
+        return self.world.key_issuer.make_keyring(seed)
 
     def make_credentials(self, seed: bytes, pki: Pki | None = None) -> Credentials:
-        return VirtualCredentials(self.site.locksmith, seed)
+        return VirtualCredentials(self.world.key_issuer, seed)
 
     async def first_byte(self, stream: trio.abc.Stream) -> bytes:
         if not self.has_keys:
@@ -208,12 +210,12 @@ class VirtualEnvironment(Environment):
         return data[:1]
 
     async def listen(self, address: str) -> list[trio.abc.Listener[trio.abc.Stream]]:
-        return [self.site.network.listen(address)]
+        return [self.world.network.listen(address)]
 
     def open_control(
         self, path: str, mode: int, group: str
     ) -> AbstractAsyncContextManager[trio.abc.Listener[trio.abc.Stream]]:
-        listener: SimulatedListener = self.site.local.listen(path)
+        listener: SimulatedListener = self.world.local.listen(path)
         return listener
 
 
@@ -223,8 +225,8 @@ class VirtualEnvironment(Environment):
 MAX_SKEW_S = 1.0
 KEEP_DELETED_S = 2.0
 # Longest delay of a write in seconds, if disks are slow.
-DISK_S = 0.2
-# Longest time in seconds for which such a disk stands still now and then.
+DISK_DELAY_S = 0.2
+# Longest time in seconds for which such a disk stalls now and then.
 STALL_S = 4.0
 
 
@@ -246,11 +248,11 @@ class Machine:
         self.name = name
         self.control = f"{name}.control"
         # The name in its invitations. It may lead to another machine for a while.
-        self.door = f"{name}.door"
+        self.advertised_name = f"{name}.door"
         self.disk = Disk(path)
         self.sync = sync
         self.forget_after_s = forget_after_s
-        self.disk_s = DISK_S if faults.disk else 0.0
+        self.disk_delay_s = DISK_DELAY_S if faults.disk else 0.0
         self.links = links  # number of links it wants; 0: only those that are configured
         self.has_keys = faults.keys  # if not, it connects without TLS
         self.key = b""  # public key of its node, when it was last seen
@@ -259,22 +261,22 @@ class Machine:
         self.offset_ms = 0.0
         self.drift = 0.0
         self.boots = 1
-        self.has_boots = not faults.boots  # if not, the boot id is different each time it is read
+        self.has_boot_id = not faults.boots  # if not, the boot id is different each time it is read
         # By model, the entries that were seen to have expired in this run, and when.
-        self.ended: dict[str, dict[Slot, float]] = {}
+        self.expired: dict[str, dict[Slot, float]] = {}
         # Size of the write-ahead log that survives a power cut if `sync` is off.
-        self._synced = 0
+        self._wal_synced_bytes = 0
         self.daemon: Daemon | None = None
         self.witness: Witness
-        self.gatekeeper: Gatekeeper | None = None  # for the current daemon; None without keys
-        self._looking: Subscription
+        self.trust_checker: TrustChecker | None = None  # for the current daemon; None without keys
+        self._subscription: Subscription
         self.backup: Contents | None = None
         self.resets = 0  # in its earlier runs
         self.retired = False  # it will not be started again
         self.up = trio.Event()  # set once the current daemon is ready
         self.scope = trio.CancelScope()
-        self._gone = trio.Event()
-        self.dying: trio.Event | None = None  # while it is being killed; set at the end
+        self._stopped = trio.Event()  # set when the current daemon has ended
+        self.dying: trio.Event | None = None  # exists during a kill, and is set when that is done
 
     def __str__(self) -> str:
         return self.name
@@ -310,19 +312,19 @@ class Machine:
 
     # --- running the daemon ---
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         """Run a daemon until it ends. An exception in it is a violation."""
         if self.retired or self.daemon is not None:
             return
         config = Config(
             name=self.name, data=self.disk.path, socket=self.control, cluster="simulated",
             peers=self.peers, links=self.links, listen=self.name, insecure=not self.has_keys,
-            advertise=self.door if self.has_keys else "", max_clock_skew_s=MAX_SKEW_S,
+            advertise=self.advertised_name if self.has_keys else "", max_clock_skew_s=MAX_SKEW_S,
             forget_after_s=self.forget_after_s, keep_deleted_s=KEEP_DELETED_S, sync=self.sync,
         )  # fmt: skip
         loaded = Loaded(config, None, {})
         daemon = Daemon(loaded, say=lambda _: None, environment=_MachineEnvironment(self))
-        self.daemon, self.scope, self._gone = daemon, trio.CancelScope(), trio.Event()
+        self.daemon, self.scope, self._stopped = daemon, trio.CancelScope(), trio.Event()
         try:
             with self.scope:
                 await daemon.run()
@@ -330,40 +332,40 @@ class Machine:
             self.world.violate(f"{self.name} ended: {first_error(group)!r}")
         finally:
             self.daemon, self.up = None, trio.Event()
-            self._gone.set()
+            self._stopped.set()
 
-    def begun(self) -> None:
+    def on_started(self) -> None:
         """Check that nothing was lost, and observe the node. Called when it has its state."""
         assert self.daemon is not None
         node = self.node
         history = self.world.history
-        self._synced = len(self.disk.contents().get(WAL, b""))
-        self.ended.clear()
+        self._wal_synced_bytes = len(self.disk.contents().get(WAL, b""))
+        self.expired.clear()
         # The floor must then account for everything that was collected.
         node.alone = False
         source = node.author.source
         history.forget_lost(node.models, self.name, source)
         self.witness = Witness(history, node, self.name)
         if node.trust is not None:
-            self.gatekeeper = Gatekeeper(self.world.register, node, node.trust, self.name)
-        self._looking = node.watchers.add(self._look)
-        self._look()
+            self.trust_checker = TrustChecker(self.world.key_history, node, node.trust, self.name)
+        self._subscription = node.watchers.add(self._check)
+        self._check()
         self.up.set()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self.world.check(
-            "clocks are truthful, and all updates were really written", self.witness.look
+            "clocks are truthful, and all updates were really written", self.witness.read_and_check
         )
-        if self.gatekeeper is not None:
+        if self.trust_checker is not None:
             self.world.check(
-                "updates of expelled machines are rejected", self.gatekeeper.look_at_links
+                "updates of expelled machines are rejected", self.trust_checker.check_links
             )
-            self.key = self.world.register.keys[self.name] = self.gatekeeper.trust.key
+            self.key = self.world.key_history.keys[self.name] = self.trust_checker.trust.key
 
     # --- stopping it ---
 
     @property
-    def resets_all(self) -> int:
+    def total_resets(self) -> int:
         """Number of RESETs in all of its runs."""
         return self.resets + (len(self.node.replaced.resets) if self.is_up else 0)
 
@@ -377,20 +379,21 @@ class Machine:
         dying = self.dying = trio.Event()
         contents = self.disk.contents()
         if self.up.is_set():
-            self._looking.close()
-            self._look()
+            self._subscription.close()
+            self._check()
             self.resets += len(self.node.replaced.resets)
             self.world.history.note_acknowledged(self.node.models, self.name)
         self.world.network.cut_all(self.name)
         self.world.local.cut_all(self.control)
         self.scope.cancel()
-        await self._gone.wait()
+        await self._stopped.wait()
         if power:
             self.boots += 1
             if self.sync != "full":
-                synced = self._synced if self.sync == "off" else len(contents.get(WAL, b""))
-                contents = torn(contents, self.world.rng, synced)
-        self.disk.put_back(contents)
+                wal_bytes = len(contents.get(WAL, b""))
+                synced = self._wal_synced_bytes if self.sync == "off" else wal_bytes
+                contents = after_power_cut(contents, self.world.rng, synced)
+        self.disk.restore(contents)
         self.dying = None
         dying.set()
 
@@ -410,7 +413,7 @@ class _MachineEnvironment(VirtualEnvironment):
         return trio.current_time()
 
     def boot_id(self) -> str:
-        if not self.machine.has_boots:
+        if not self.machine.has_boot_id:
             self.machine.world.counts["boots"] += 1
             self.machine.boots += 1
         return str(self.machine.boots)
@@ -419,24 +422,25 @@ class _MachineEnvironment(VirtualEnvironment):
         return [self.machine.name]
 
     def worker(self, wake: Callable[[], None]) -> Worker:
-        return VirtualWorker(wake, self._journal_s, self.machine.scope)
+        return VirtualWorker(wake, self._journal_delay_s, self.machine.scope)
 
-    def _journal_s(self) -> float:
-        """Return how long a write to the journal takes. A slow disk may stand still for seconds."""
-        if not self.machine.disk_s or self.rng.random() < 0.5:
+    def _journal_delay_s(self) -> float:
+        """Return how long a write to the journal takes. A slow disk may stall for seconds."""
+        if not self.machine.disk_delay_s or self.rng.random() < 0.5:
             return 0.0
-        return self.rng.uniform(0, STALL_S if self.rng.random() < 0.02 else self.machine.disk_s)
+        longest_s = STALL_S if self.rng.random() < 0.02 else self.machine.disk_delay_s
+        return self.rng.uniform(0, longest_s)
 
     async def beside(
         self, work: Callable[..., T], *args: object, limiter: trio.CapacityLimiter | None = None
     ) -> T:
-        await trio.sleep(self.rng.uniform(0, self.machine.disk_s))
-        done = work(*args)
-        await trio.sleep(self.rng.uniform(0, self.machine.disk_s / 10))
-        return done
+        await trio.sleep(self.rng.uniform(0, self.machine.disk_delay_s))
+        result = work(*args)
+        await trio.sleep(self.rng.uniform(0, self.machine.disk_delay_s / 10))
+        return result
 
     def settled(self) -> None:
-        self.machine.begun()
+        self.machine.on_started()
 
     @property
     def has_keys(self) -> bool:
@@ -446,7 +450,7 @@ class _MachineEnvironment(VirtualEnvironment):
         return host == self.machine.name
 
     async def look_up(self, address: str) -> list[str]:
-        return await self.site.network.look_up(address)
+        return await self.world.network.look_up(address)
 
     async def dial(self, address: str, *, insecure: bool) -> trio.abc.Stream:
-        return await self.site.network.connect(self.machine.name, parse_address(address).host)
+        return await self.world.network.connect(self.machine.name, parse_address(address).host)

@@ -13,23 +13,23 @@ from pathlib import Path
 import trio
 
 from scuttled.simulation.machine import Disk, Machine
-from scuttled.simulation.network import Way
+from scuttled.simulation.network import Route
 from scuttled.simulation.world import Faults, World
 
 # Largest error of a wall clock. Two clocks may differ by more than a link allows, while both nodes
 # are linked through a third one.
-OFFSET_MS = 900.0
+OFFSET_MS_MAX = 900.0
 DRIFT = 0.01
 HOUR_MS = 3_600_000.0
-SPANS_MS = (HOUR_MS, 24 * HOUR_MS, 365 * 24 * HOUR_MS, 3 * 365 * 24 * HOUR_MS)
+LARGE_OFFSETS_MS = (HOUR_MS, 24 * HOUR_MS, 365 * 24 * HOUR_MS, 3 * 365 * 24 * HOUR_MS)
 # Durations in seconds, shorter and longer than it takes to detect a dead link.
-WHILES_S = (0.3, 2.0, 11.0, 30.0)
+DURATIONS_S = (0.3, 2.0, 11.0, 30.0)
 # Longest time in seconds for which a killed daemon stays down.
 DOWN_S = 5.0
 COPIES_MAX = 2
-LIES = (b"", b"\0\0\0\5", b"\xff\xff\xff\xff", b"GET / HTTP/1.1\n")  # beginnings of garbage
+GARBAGE_PREFIXES = (b"", b"\0\0\0\5", b"\xff\xff\xff\xff", b"GET / HTTP/1.1\n")
 # Shortest average time between two faults, in seconds.
-RATE_MIN_S = 0.2
+INTERVAL_MIN_S = 0.2
 
 
 class Actor:
@@ -43,24 +43,31 @@ class Actor:
         self.over = False  # the core is healed, and no further fault occurs
         self._nursery = nursery
 
-    def _up(self, *but: Machine) -> Machine | None:
-        """Return a machine whose daemon runs, except those in `but`."""
-        running = [machine for machine in self.machines if machine.is_up and machine not in but]
+    def _random_running(self, *excluded: Machine) -> Machine | None:
+        """Return a machine whose daemon runs, except those in `excluded`."""
+        running = [
+            machine for machine in self.machines if machine.is_up and machine not in excluded
+        ]
         return self.rng.choice(running) if running else None
 
-    def _later(self, delay_s: float, undo: Callable[[], object]) -> None:
+    def _call_later(self, delay_s: float, undo: Callable[[], object]) -> None:
         async def wait() -> None:
             await trio.sleep(delay_s)
             undo()
 
         self._nursery.start_soon(wait)
 
-    def _block(self, while_s: float, *pairs: tuple[Machine, Machine]) -> None:
-        """Block the ways from one machine to another for a while."""
-        ways = [self.network.way(one.name, other.name) for one, other in pairs]
-        for way in ways:
-            way.block()
-        self._later(while_s, partial(list, map(Way.free, ways)))
+    def _block(self, duration_s: float, *pairs: tuple[Machine, Machine]) -> None:
+        """Block the route from the first machine of each pair to the second for a while."""
+        routes = [self.network.route(source.name, target.name) for source, target in pairs]
+        for route in routes:
+            route.block()
+
+        def unblock() -> None:
+            for route in routes:
+                route.unblock()
+
+        self._call_later(duration_s, unblock)
 
 
 class Nemesis(Actor):
@@ -78,31 +85,41 @@ class Nemesis(Actor):
         self.faults = faults
         self._add_copy = add_copy
         self._copies = 0
-        deeds: dict[str, Callable[[str], Awaitable[bool]]] = {
-            **dict.fromkeys(("part", "oneway"), self._part),
-            **dict.fromkeys(("kill", "power", "restore", "forget"), self._stop),
-            **dict.fromkeys(("jump", "drift"), self._jump),
-            **{"cut": self._cut, "slow": self._slow, "clog": self._clog, "dns": self._dns},
-            **{"garbage": self._garbage, "copy": self._copy},
-            **{"years": self._years, "back": self._back},
+        # Each takes the name of its fault, and returns True if the fault is to be counted now.
+        injectors: dict[str, Callable[[str], Awaitable[bool]]] = {
+            "cut": self._cut,
+            "part": self._partition,
+            "oneway": self._partition,
+            "slow": self._slow,
+            "clog": self._clog,
+            "dns": self._dns,
+            "garbage": self._garbage,
+            "kill": self._kill,
+            "power": self._kill,
+            "restore": self._kill,
+            "forget": self._kill,
+            "copy": self._copy,
+            "jump": self._jump,
+            "drift": self._jump,
+            "years": self._years,
+            "back": self._back,
         }
-        # Each takes the name of its fault, and returns True if it has happened.
-        self._deeds = {name: deeds[name] for name in faults.names if name in deeds}
+        self._injectors = {name: injectors[name] for name in faults.names if name in injectors}
 
-    async def keep_on(self, interval_s: float) -> None:
+    async def run(self, interval_s: float) -> None:
         """Inject one fault after the other, until the run is over."""
         if self.faults.drift or self.faults.jump:
             for machine in self.machines:
-                self._set_clock(machine)
-        for name in self.network.homes:
-            self._move_name(name)
-        while self._deeds:
-            await trio.sleep(self.rng.expovariate(1 / max(interval_s, RATE_MIN_S)))
+                self._randomize_clock(machine)
+        for name in self.network.aliases:
+            self._redirect_name(name)
+        while self._injectors:
+            await trio.sleep(self.rng.expovariate(1 / max(interval_s, INTERVAL_MIN_S)))
             if self.over:
                 return
-            fault = self.rng.choice(list(self._deeds))
-            self.world.counts[fault] += await self._deeds[fault](fault)
-            self.world.note(fault, b"")
+            fault = self.rng.choice(list(self._injectors))
+            self.world.counts[fault] += await self._injectors[fault](fault)
+            self.world.add_to_trace(fault, b"")
 
     # --- the network ---
 
@@ -112,18 +129,18 @@ class Nemesis(Actor):
             self.network.cut(self.rng.choice(connections))
         return bool(connections)
 
-    async def _part(self, fault: str) -> bool:
-        """Block the way between two machines, or in one direction only (`oneway`)."""
-        one, other = self.rng.sample(self.machines, 2)
-        pairs = [(one, other), (other, one)] if fault == "part" else [(one, other)]
-        self._block(self.rng.choice(WHILES_S), *pairs)
+    async def _partition(self, fault: str) -> bool:
+        """Block the traffic between two machines, in both directions or in one (`oneway`)."""
+        source, target = self.rng.sample(self.machines, 2)
+        pairs = [(source, target), (target, source)] if fault == "part" else [(source, target)]
+        self._block(self.rng.choice(DURATIONS_S), *pairs)
         return True
 
     async def _slow(self, _: str) -> bool:
-        one, other = self.rng.sample(self.machines, 2)
-        way = self.network.way(one.name, other.name)
-        way.bytes_per_s = self.rng.choice((500.0, 4000.0, 20_000.0))
-        self._later(self.rng.choice(WHILES_S), partial(setattr, way, "bytes_per_s", 0.0))
+        source, target = self.rng.sample(self.machines, 2)
+        route = self.network.route(source.name, target.name)
+        route.bytes_per_s = self.rng.choice((500.0, 4000.0, 20_000.0))
+        self._call_later(self.rng.choice(DURATIONS_S), partial(setattr, route, "bytes_per_s", 0.0))
         return True
 
     async def _clog(self, _: str) -> bool:
@@ -131,29 +148,29 @@ class Nemesis(Actor):
 
         This is known as swizzle-clogging.
         """
-        some = self.rng.sample(self.machines, self.rng.randint(1, len(self.machines)))
-        ways = {machine: self._ways_from(machine) for machine in some}
-        for machine in some:
-            for way in ways[machine]:
-                way.block()
+        victims = self.rng.sample(self.machines, self.rng.randint(1, len(self.machines)))
+        routes = {machine: self._routes_from(machine) for machine in victims}
+        for machine in victims:
+            for route in routes[machine]:
+                route.block()
             await trio.sleep(self.rng.uniform(0, 0.5))
-        for machine in self.rng.sample(some, len(some)):
+        for machine in self.rng.sample(victims, len(victims)):
             await trio.sleep(self.rng.uniform(0, 0.5))
-            for way in ways[machine]:
-                way.free()
+            for route in routes[machine]:
+                route.unblock()
         return True
 
-    def _ways_from(self, machine: Machine) -> list[Way]:
+    def _routes_from(self, machine: Machine) -> list[Route]:
         others = [other for other in self.machines if other is not machine]
-        return [self.network.way(machine.name, other.name) for other in others]
+        return [self.network.route(machine.name, other.name) for other in others]
 
     async def _dns(self, _: str) -> bool:
-        self._move_name(self.rng.choice(list(self.network.homes)))
+        self._redirect_name(self.rng.choice(list(self.network.aliases)))
         return True
 
-    def _move_name(self, name: str) -> None:
+    def _redirect_name(self, name: str) -> None:
         """Let a name lead to another machine, to several, to none, or to the one that asks."""
-        asker, target = self.network.homes[name]
+        asker, target = self.network.aliases[name]
         all_names = [machine.name for machine in self.machines]
         answers: Sequence[list[str]] = (
             [target],
@@ -166,17 +183,17 @@ class Nemesis(Actor):
         self.network.names[name] = tuple(dict.fromkeys(self.rng.choice(answers)))
 
     async def _garbage(self, _: str) -> bool:
-        if (machine := self._up()) is not None:
+        if (machine := self._random_running()) is not None:
             self._nursery.start_soon(self._send_garbage, machine)
-        return False  # not yet
+        return False  # `_send_garbage` counts it when it is done
 
     async def _send_garbage(self, machine: Machine) -> None:
         try:
             async with await self.network.connect("stranger", machine.name) as stream:
                 for _ in range(self.rng.randint(1, 4)):
                     size = self.rng.choice((1, 4, 100, 20_000))
-                    lie = self.rng.choice(LIES)
-                    await stream.send_all(lie + self.rng.randbytes(size))
+                    prefix = self.rng.choice(GARBAGE_PREFIXES)
+                    await stream.send_all(prefix + self.rng.randbytes(size))
                     await trio.sleep(self.rng.uniform(0, 3))
         except (OSError, trio.BrokenResourceError):
             pass  # the daemon closed the connection
@@ -184,48 +201,48 @@ class Nemesis(Actor):
 
     # --- machines ---
 
-    async def _stop(self, fault: str) -> bool:
+    async def _kill(self, fault: str) -> bool:
         """Kill a daemon, and start it again after a while.
 
-        Before that its machine loses power, or the state is replaced by an older backup, or it is
-        away for so long that it no longer counts as a member.
+        With `power` its machine also loses power. With `restore` its state is replaced by an older
+        backup. With `forget` it stays away for so long that it no longer counts as a member.
         """
-        machine = self._up()
+        machine = self._random_running()
         if machine is None:
             return False
         if fault == "restore" and machine.backup is None:
-            machine.backup = machine.disk.contents()
+            machine.backup = machine.disk.contents()  # a later `restore` uses it
             return False
         await machine.kill(power=fault == "power")
         if fault == "restore":
             assert machine.backup is not None
             machine.disk.replace(machine.backup)
             machine.backup = None
-        is_long = fault == "forget"
-        away_s = machine.forget_after_s * self.rng.uniform(1.2, 2.0) if is_long else 0.0
+        is_forgotten = fault == "forget"
+        away_s = machine.forget_after_s * self.rng.uniform(1.2, 2.0) if is_forgotten else 0.0
 
         async def come_back() -> None:
             await trio.sleep(away_s or self.rng.uniform(0, DOWN_S))
-            self.world.counts["forget"] += is_long
-            await machine.live()
+            self.world.counts["forget"] += is_forgotten
+            await machine.run()
 
         self._nursery.start_soon(come_back)
-        return not is_long
+        return not is_forgotten  # `forget` is counted when the machine comes back
 
     async def _copy(self, _: str) -> bool:
-        machine = self._up()
+        machine = self._random_running()
         if machine is None or self._copies == COPIES_MAX:
             return False
         self._copies += 1
         path = machine.disk.path.with_name(f"{machine.name}-copy{self._copies}")
         Disk(path).replace(machine.disk.contents())
-        self._nursery.start_soon(self._add_copy(machine, path).live)
+        self._nursery.start_soon(self._add_copy(machine, path).run)
         return True
 
     # --- clocks ---
 
     async def _jump(self, _: str) -> bool:
-        self._set_clock(self.rng.choice(self.machines))
+        self._randomize_clock(self.rng.choice(self.machines))
         return True
 
     async def _years(self, _: str) -> bool:
@@ -234,15 +251,15 @@ class Nemesis(Actor):
         They are corrected together, or at different times.
         """
         count = self.rng.choice((1, 1, 2, len(self.machines)))
-        some = self.rng.sample(self.machines, count)
-        off_ms = self.rng.choice(SPANS_MS) * self.rng.choice((1, 1, -1))
-        mended_s = self.rng.choice(WHILES_S)
+        victims = self.rng.sample(self.machines, count)
+        error_ms = self.rng.choice(LARGE_OFFSETS_MS) * self.rng.choice((1, 1, -1))
+        common_delay_s = self.rng.choice(DURATIONS_S)
         together = self.rng.random() < 0.5
-        for machine in some:
-            self._set_clock(machine)
-            machine.offset_ms += off_ms
-            own_s = mended_s if together else self.rng.choice(WHILES_S)
-            self._later(own_s, partial(self._mend_clock, machine))
+        for machine in victims:
+            self._randomize_clock(machine)
+            machine.offset_ms += error_ms
+            delay_s = common_delay_s if together else self.rng.choice(DURATIONS_S)
+            self._call_later(delay_s, partial(self._correct_clock, machine))
         return True
 
     async def _back(self, _: str) -> bool:
@@ -250,25 +267,25 @@ class Nemesis(Actor):
 
         That may be more or less than the TTL of a key.
         """
-        some = self.rng.choice((self.machines, [self.rng.choice(self.machines)]))
+        victims = self.rng.choice((self.machines, [self.rng.choice(self.machines)]))
         ahead_ms = self.rng.uniform(500.0, 20_000.0)
-        for machine in some:
+        for machine in victims:
             machine.offset_ms += ahead_ms
-            self._later(self.rng.choice(WHILES_S), partial(self._mend_clock, machine))
+            self._call_later(self.rng.choice(DURATIONS_S), partial(self._correct_clock, machine))
         return True
 
-    def _mend_clock(self, machine: Machine) -> None:
+    def _correct_clock(self, machine: Machine) -> None:
         """Correct a clock. During the run, it gets a new random error within the normal range.
 
         After the run it is nearly right, since the node might otherwise be refused for ever.
         """
         if self.over:
-            machine.set_clock(self.rng.uniform(-OFFSET_MS, OFFSET_MS) / 10, 0.0)
+            machine.set_clock(self.rng.uniform(-OFFSET_MS_MAX, OFFSET_MS_MAX) / 10, 0.0)
         else:
-            self._set_clock(machine)
+            self._randomize_clock(machine)
 
-    def _set_clock(self, machine: Machine) -> None:
-        offset_ms = self.rng.uniform(-OFFSET_MS, OFFSET_MS) if self.faults.jump else 0.0
+    def _randomize_clock(self, machine: Machine) -> None:
+        offset_ms = self.rng.uniform(-OFFSET_MS_MAX, OFFSET_MS_MAX) if self.faults.jump else 0.0
         machine.set_clock(offset_ms, self.rng.uniform(-DRIFT, DRIFT) if self.faults.drift else 0.0)
 
     # --- the end ---
@@ -280,28 +297,28 @@ class Nemesis(Actor):
         right.
         """
         self.over = True
-        for one, other in permutations(core, 2):
-            self.network.way(one.name, other.name).heal()
-        for name, (_, target) in self.network.homes.items():
+        for source, destination in permutations(core, 2):
+            self.network.route(source.name, destination.name).heal()
+        for name, (_, target) in self.network.aliases.items():
             self.network.names[name] = (target,)
         for machine in core:
-            self._mend_clock(machine)
+            self._correct_clock(machine)
 
-    async def break_for_good(self, machines: list[Machine]) -> None:
+    async def break_permanently(self, machines: list[Machine]) -> None:
         """Leave these machines dead, slow, or unable to send or receive. None is in the core."""
         for machine in machines:
             others = [other for other in self.machines if other is not machine]
-            ways_in = [self.network.way(other.name, machine.name) for other in others]
-            match self.rng.choice(("dead", "deaf", "dumb", "slow")):
+            routes_in = [self.network.route(other.name, machine.name) for other in others]
+            match self.rng.choice(("dead", "deaf", "mute", "slow")):
                 case "dead":
                     await machine.kill()
                     machine.retired = True
                 case "deaf":
-                    for way in ways_in:
-                        way.block()
-                case "dumb":
-                    for way in self._ways_from(machine):
-                        way.block()
+                    for route in routes_in:
+                        route.block()
+                case "mute":
+                    for route in self._routes_from(machine):
+                        route.block()
                 case "slow":
-                    for way in (*ways_in, *self._ways_from(machine)):
-                        way.bytes_per_s = 300.0
+                    for route in (*routes_in, *self._routes_from(machine)):
+                        route.bytes_per_s = 300.0

@@ -1,7 +1,7 @@
 """A network between simulated machines: bounded streams on which bytes take time.
 
-A way leads from one machine to another, and has its own faults. Bytes wait while it is blocked, and
-trickle while it is slow. Each piece has its own delay, so data on one connection may overtake
+A route leads from one machine to another, and has its own faults. Bytes wait while it is blocked,
+and trickle while it is slow. Each piece has its own delay, so data on one connection may overtake
 earlier data on another. A stream consists of two pipes, one for each direction. A pipe holds at
 most PIPE_BYTES; a sender that has more must wait, as with a socket.
 
@@ -9,10 +9,10 @@ The streams implement trio's interfaces, so the I/O code around links runs on th
 connection breaks, the data in flight is lost, except for a part that may end in the middle of a
 frame.
 
-Keys and TLS prove the same as real ones, at no cost. A signature is a keyed hash. Only the
-`KeyIssuer` of the run knows the seed of each key, so no machine can sign for another. A handshake
-exchanges the two keys over the stream. That TLS really proves them is assumed here, and tested
-elsewhere.
+Signatures and TLS are replaced by cheap stand-ins with the same guarantees. A signature is a keyed
+hash. Only the `KeyIssuer` of the run knows the seed of each key, so no machine can sign for
+another. A handshake exchanges the two keys over the stream. The simulation assumes that real TLS
+authenticates them; other tests check that.
 """
 
 import errno
@@ -36,30 +36,30 @@ from scuttled.runtime.wakeup import Wakeup
 from scuttled.transport.tls import Credentials
 
 PIPE_BYTES = 64 << 10  # in flight, before the sender has to wait
-PIECE_BYTES = 16 << 10  # the most that arrives at once
-# A slow way holds what it carries in SLOW_S seconds, and at least SLOW_BYTES_MIN.
+PIECE_BYTES = 16 << 10  # maximum that arrives at once
+# A slow route buffers SLOW_S seconds of traffic, and at least SLOW_BYTES_MIN.
 SLOW_S = 4.0
 SLOW_BYTES_MIN = 1000
 BACKLOG = 64  # connections that wait to be accepted
-# Probability that a stream with room accepts data without waiting.
-PROMPT_SHARE = 0.7
+# Probability that a stream with free space accepts data without waiting.
+READY_PROBABILITY = 0.7
 
-Note = Callable[[bytes], None]  # receives the data that arrived, for the trace
+OnData = Callable[[bytes], None]  # receives the data that arrived, for the trace
 
 
 @dataclass(slots=True)
-class Way:
+class Route:
     """The path from one machine to another, with its faults."""
 
     blocks: int = 0  # number of faults that block it now
-    delay_s: float = 0.001  # at most
+    delay_s: float = 0.001  # maximum delay of a piece
     bytes_per_s: float = 0.0  # 0: no limit
-    pipes: "dict[Pipe, None]" = field(default_factory=dict)
+    pipes: "dict[Pipe, None]" = field(default_factory=dict)  # a set with a fixed order
 
     def block(self) -> None:
         self.blocks += 1
 
-    def free(self) -> None:
+    def unblock(self) -> None:
         """Remove one of the faults that block it."""
         self.blocks = max(self.blocks - 1, 0)
         for pipe in self.pipes:
@@ -68,32 +68,32 @@ class Way:
     def heal(self) -> None:
         self.blocks = 0
         self.bytes_per_s = 0.0
-        self.free()
+        self.unblock()
 
 
 class Pipe:
     """One direction of a connection."""
 
-    def __init__(self, way: Way, rng: random.Random, note: Note) -> None:
-        self.way = way
+    def __init__(self, route: Route, rng: random.Random, on_data: OnData) -> None:
+        self.route = route
         self.rng = rng
-        self.note = note
+        self.on_data = on_data
         self.size = 0  # bytes in flight
         self.ended = False  # nothing follows the data in flight
         self.broken = False
         self.closed = False  # the receiver has closed it
         self.readable, self.writable = Wakeup(), Wakeup()
         self._pieces: deque[tuple[float, bytes]] = deque()  # with the time at which each arrives
-        self._last_s = 0.0
-        self._wait = trio.CancelScope()  # of the reader
-        way.pipes[self] = None
+        self._last_arrival_s = 0.0  # of the latest piece; no piece overtakes another
+        self._read_scope = trio.CancelScope()  # its deadline wakes the reader
+        route.pipes[self] = None
 
     @property
-    def room(self) -> int:
-        """Number of bytes that can be sent now. A slow way has small buffers, too."""
-        rate = self.way.bytes_per_s
-        most = min(PIPE_BYTES, max(SLOW_BYTES_MIN, int(SLOW_S * rate))) if rate else PIPE_BYTES
-        return most - self.size
+    def free_bytes(self) -> int:
+        """Number of bytes that can be sent now. A slow route has small buffers, too."""
+        rate = self.route.bytes_per_s
+        capacity = min(PIPE_BYTES, max(SLOW_BYTES_MIN, int(SLOW_S * rate))) if rate else PIPE_BYTES
+        return capacity - self.size
 
     def push(self, data: bytes) -> None:
         """Send data, in pieces."""
@@ -102,37 +102,37 @@ class Pipe:
             if size > 1 and self.rng.random() < 0.2:
                 size = self.rng.randint(1, size)
             now_s = trio.current_time()
-            if self.way.bytes_per_s:
-                delay_s = max(0.0, self._last_s - now_s) + size / self.way.bytes_per_s
+            if self.route.bytes_per_s:
+                delay_s = max(0.0, self._last_arrival_s - now_s) + size / self.route.bytes_per_s
             else:
-                delay_s = self.rng.uniform(0, self.way.delay_s)
-            self._last_s = max(self._last_s, now_s + delay_s)
-            self._pieces.append((self._last_s, data[:size]))
+                delay_s = self.rng.uniform(0, self.route.delay_s)
+            self._last_arrival_s = max(self._last_arrival_s, now_s + delay_s)
+            self._pieces.append((self._last_arrival_s, data[:size]))
             self.size += size
             data = data[size:]
-        self._wait.deadline = self._due_s()  # wake the reader when the first piece arrives
+        self._read_scope.deadline = self._due_s()  # wake the reader when the first piece arrives
 
     async def pull(self) -> bytes:
         """Return the next piece, or b"" at the end. Raises BrokenResourceError."""
         while True:
-            is_over = not self._pieces and not self.way.blocks
-            if self.closed or (self.broken and is_over):
+            is_drained = not self._pieces and not self.route.blocks
+            if self.closed or (self.broken and is_drained):
                 raise trio.BrokenResourceError("the connection was reset")
-            if self.ended and is_over:
+            if self.ended and is_drained:
                 return b""
             due_s = self._due_s()
             if due_s <= trio.current_time():
                 _, data = self._pieces.popleft()
                 self.size -= len(data)
                 self.writable.ring()
-                self.note(data)
+                self.on_data(data)
                 return data
-            with trio.CancelScope(deadline=due_s) as self._wait:
+            with trio.CancelScope(deadline=due_s) as self._read_scope:
                 await self.readable.wait()
 
     def _due_s(self) -> float:
-        """Return when the next piece arrives; infinite without one, or if the way is blocked."""
-        return self._pieces[0][0] if self._pieces and not self.way.blocks else inf
+        """Return when the next piece arrives; infinite without one, or if the route is blocked."""
+        return self._pieces[0][0] if self._pieces and not self.route.blocks else inf
 
     def end(self) -> None:
         """Record that the sender sends nothing more."""
@@ -150,7 +150,7 @@ class Pipe:
             if kept and self.rng.random() < 0.7:
                 due_s, last = kept[-1]
                 kept[-1] = due_s, last[: self.rng.randint(1, len(last))]
-            if self.way.blocks:
+            if self.route.blocks:
                 kept.clear()
             self._pieces = deque(kept)
             self.size = sum(len(data) for _, data in kept)
@@ -161,9 +161,9 @@ class Pipe:
 class SimulatedStream(trio.abc.HalfCloseableStream):
     """One end of a connection."""
 
-    def __init__(self, out: Pipe, into: Pipe, name: str) -> None:
-        self.out = out
-        self.into = into
+    def __init__(self, outgoing: Pipe, incoming: Pipe, name: str) -> None:
+        self.outgoing = outgoing
+        self.incoming = incoming
         self.name = name
         self.closed = False
         self._unread = b""
@@ -178,7 +178,7 @@ class SimulatedStream(trio.abc.HalfCloseableStream):
         if data := self._unread:
             self._unread = b""
             return data
-        return await self.into.pull()
+        return await self.incoming.pull()
 
     def unread(self, data: bytes) -> None:
         """Put data back, so that it is received again before anything else."""
@@ -186,20 +186,21 @@ class SimulatedStream(trio.abc.HalfCloseableStream):
 
     async def wait_send_all_might_not_block(self) -> None:
         await trio.lowlevel.checkpoint()
-        while not (self.out.broken or self.closed) and self.out.room <= 0:
-            await self.out.writable.wait()
+        while not (self.outgoing.broken or self.closed) and self.outgoing.free_bytes <= 0:
+            await self.outgoing.writable.wait()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        rest = bytes(data)
+        unsent = bytes(data)
         while True:
             await self.wait_send_all_might_not_block()
             if self.closed:
                 raise trio.ClosedResourceError
-            if self.out.broken or self.out.ended:
+            if self.outgoing.broken or self.outgoing.ended:
                 raise trio.BrokenResourceError("the connection was reset")
-            room = self.out.room
-            self.out.push(rest[:room])
-            if not (rest := rest[room:]):
+            size = self.outgoing.free_bytes
+            self.outgoing.push(unsent[:size])
+            unsent = unsent[size:]
+            if not unsent:
                 return
 
     def takes_some(self) -> bool:
@@ -208,28 +209,28 @@ class SimulatedStream(trio.abc.HalfCloseableStream):
         Sometimes it returns False in spite of free space, so that the code that waits is tested,
         too.
         """
-        return self.out.room > 0 and self.out.rng.random() < PROMPT_SHARE
+        return self.outgoing.free_bytes > 0 and self.outgoing.rng.random() < READY_PROBABILITY
 
     def send_some(self, data: bytes) -> int:
-        if self.closed or self.out.broken or self.out.ended:
+        if self.closed or self.outgoing.broken or self.outgoing.ended:
             raise trio.BrokenResourceError("the connection was reset")
-        taken = min(self.out.room, len(data))
-        self.out.push(data[:taken])
-        return taken
+        size = min(self.outgoing.free_bytes, len(data))
+        self.outgoing.push(data[:size])
+        return size
 
     async def send_eof(self) -> None:
-        self.out.end()
+        self.outgoing.end()
         await trio.lowlevel.checkpoint()
 
     async def aclose(self) -> None:
         if not self.closed:
             self.closed = True
-            self.out.end()
+            self.outgoing.end()
             # Data that still arrives is answered by a reset.
-            self.into.closed = self.into.broken = True
-            for wakeup in (self.into.readable, self.into.writable, self.out.writable):
+            self.incoming.closed = self.incoming.broken = True
+            for wakeup in (self.incoming.readable, self.incoming.writable, self.outgoing.writable):
                 wakeup.ring()
-            self.out.way.pipes.pop(self.out, None)
+            self.outgoing.route.pipes.pop(self.outgoing, None)
         await trio.lowlevel.checkpoint()
 
 
@@ -239,50 +240,50 @@ class SimulatedListener(trio.abc.Listener[trio.abc.Stream]):
     def __init__(self, network: "Network", name: str) -> None:
         self.network = network
         self.name = name
-        self._waiting: deque[SimulatedStream] = deque()
+        self._backlog: deque[SimulatedStream] = deque()
         self._wakeup = Wakeup()
 
     def __str__(self) -> str:
         return self.name
 
-    def take(self, stream: SimulatedStream) -> None:
-        if len(self._waiting) >= BACKLOG:
+    def enqueue(self, stream: SimulatedStream) -> None:
+        if len(self._backlog) >= BACKLOG:
             raise _refused()
-        self._waiting.append(stream)
+        self._backlog.append(stream)
         self._wakeup.ring()
 
     async def accept(self) -> trio.abc.Stream:
         await trio.lowlevel.checkpoint()
-        while not self._waiting:
+        while not self._backlog:
             await self._wakeup.wait()
-        return self._waiting.popleft()
+        return self._backlog.popleft()
 
     async def aclose(self) -> None:
         self.network.listeners.pop(self.name, None)
-        for stream in self._waiting:
+        for stream in self._backlog:
             await stream.aclose()
         await trio.lowlevel.checkpoint()
 
 
 class Network:
-    """All machines by name, the ways between them, and their connections."""
+    """All machines by name, the routes between them, and their connections."""
 
-    def __init__(self, rng: random.Random, note: Callable[[str, bytes], None]) -> None:
+    def __init__(self, rng: random.Random, on_data: Callable[[str, bytes], None]) -> None:
         self.rng = rng
-        self.note = note
-        self.delay_s = 0.001  # of ways that are created later
+        self.on_data = on_data
+        self.delay_s = 0.001  # of routes that are created later
         self.listeners: dict[str, SimulatedListener] = {}
         # The machines that a name leads to. The name of a machine leads to itself.
         self.names: dict[str, tuple[str, ...]] = {}
-        # By name: the machine that uses it, and the machine it is meant for.
-        self.homes: dict[str, tuple[str, str]] = {}
-        self.ways: dict[tuple[str, str], Way] = {}
+        # For each name from `name_for`: the machine that dials it, and the one it should lead to.
+        self.aliases: dict[str, tuple[str, str]] = {}
+        self.routes: dict[tuple[str, str], Route] = {}
         # The key is (dialler, listener, number).
         self.connections: dict[tuple[str, str, int], tuple[Pipe, Pipe]] = {}
         self._count = 0
 
-    def way(self, source: str, target: str) -> Way:
-        return self.ways.setdefault((source, target), Way(delay_s=self.delay_s))
+    def route(self, source: str, target: str) -> Route:
+        return self.routes.setdefault((source, target), Route(delay_s=self.delay_s))
 
     def listen(self, name: str) -> SimulatedListener:
         listener = self.listeners[name] = SimulatedListener(self, name)
@@ -291,39 +292,39 @@ class Network:
     def name_for(self, asker: str, target: str) -> str:
         """Return a name by which `asker` dials `target`. Faults may let it lead elsewhere."""
         name = f"{asker}-{target}"
-        self.homes[name] = asker, target
+        self.aliases[name] = asker, target
         self.names.setdefault(name, (target,))
         return name
 
     async def look_up(self, name: str) -> list[str]:
         """Return the machines that a name leads to now. Raises OSError if there is none."""
         await trio.sleep(self.rng.uniform(0, self.delay_s))
-        found = self.names.get(name, (name,))
-        if not found:
+        machines = self.names.get(name, (name,))
+        if not machines:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return list(found)
+        return list(machines)
 
     async def connect(self, source: str, target: str) -> SimulatedStream:
         """Connect to a machine.
 
-        Raises OSError if it does not listen, and waits for ever if a way is blocked.
+        Raises OSError if it does not listen, and waits for ever if a route is blocked.
         """
-        there = self.way(source, target)
-        back = self.way(target, source)
-        await trio.sleep(self.rng.uniform(0, there.delay_s + back.delay_s))
-        if there.blocks or back.blocks:
+        forward = self.route(source, target)
+        backward = self.route(target, source)
+        await trio.sleep(self.rng.uniform(0, forward.delay_s + backward.delay_s))
+        if forward.blocks or backward.blocks:
             await trio.sleep_forever()
         if (listener := self.listeners.get(target)) is None:
             raise _refused()
         for key, pipes in list(self.connections.items()):
             if all(pipe.ended or pipe.broken for pipe in pipes):
                 del self.connections[key]
-        out = Pipe(there, self.rng, lambda data: self.note(f"{source}>{target}", data))
-        into = Pipe(back, self.rng, lambda data: self.note(f"{target}>{source}", data))
-        listener.take(SimulatedStream(into, out, source))
+        outgoing = Pipe(forward, self.rng, lambda data: self.on_data(f"{source}>{target}", data))
+        incoming = Pipe(backward, self.rng, lambda data: self.on_data(f"{target}>{source}", data))
+        listener.enqueue(SimulatedStream(incoming, outgoing, source))
         self._count += 1
-        self.connections[source, target, self._count] = out, into
-        return SimulatedStream(out, into, target)
+        self.connections[source, target, self._count] = outgoing, incoming
+        return SimulatedStream(outgoing, incoming, target)
 
     def cut(self, key: tuple[str, str, int]) -> None:
         for pipe in self.connections.pop(key):
@@ -341,7 +342,7 @@ def _refused() -> OSError:
 
 # --- keys and handshakes ---
 
-SHAKE_BYTES = len(TLS_BYTE) + KEY_BYTES
+HANDSHAKE_BYTES = len(TLS_BYTE) + KEY_BYTES
 SIGNATURE_BYTES = 64
 
 
@@ -353,7 +354,7 @@ class KeyIssuer:
 
     def make_keyring(self, seed: bytes) -> Keyring:
         """Return a keyring that signs with the key of `seed` and verifies all signatures."""
-        return Keyring(Signer(self.key_of(seed), partial(_sign, seed)), self._check)
+        return Keyring(Signer(self.key_of(seed), partial(_sign, seed)), self._verify)
 
     def key_of(self, seed: bytes) -> bytes:
         """Return the public key of a seed."""
@@ -361,7 +362,7 @@ class KeyIssuer:
         self._seeds[key] = seed
         return key
 
-    def _check(self, key: bytes, signature: bytes, message: bytes) -> bool:
+    def _verify(self, key: bytes, signature: bytes, message: bytes) -> bool:
         seed = self._seeds.get(key)
         return seed is not None and _sign(seed, message) == signature
 
@@ -371,31 +372,31 @@ def _sign(seed: bytes, message: bytes) -> bytes:
 
 
 class VirtualCredentials(Credentials):
-    """The key that a simulated machine shows in a handshake."""
+    """The key that a simulated machine presents in a handshake."""
 
-    def __init__(self, locksmith: KeyIssuer, seed: bytes) -> None:
-        self._locksmith = locksmith
-        self._key = locksmith.key_of(seed)
+    def __init__(self, key_issuer: KeyIssuer, seed: bytes) -> None:
+        self._key_issuer = key_issuer
+        self._key = key_issuer.key_of(seed)
         self.pki = None
 
     def prepare(self) -> None:
         """Do nothing, since there is nothing to load."""
 
     def renew(self, seed: bytes) -> None:
-        self._key = self._locksmith.key_of(seed)
+        self._key = self._key_issuer.key_of(seed)
 
     async def secure(
         self, stream: trio.abc.Stream, *, dialled: bool, by_key: bool = False
     ) -> tuple[trio.abc.Stream, Channel]:
         assert isinstance(stream, SimulatedStream)
         await stream.send_all(TLS_BYTE + self._key)
-        said = b""
-        while len(said) < SHAKE_BYTES:
+        received = b""
+        while len(received) < HANDSHAKE_BYTES:
             data = await stream.receive_some()
             if not data:
                 raise trio.BrokenResourceError("the connection was closed in its handshake")
-            said += data
-        stream.unread(said[SHAKE_BYTES:])
-        if not said.startswith(TLS_BYTE):
+            received += data
+        stream.unread(received[HANDSHAKE_BYTES:])
+        if not received.startswith(TLS_BYTE):
             raise RemoteProtocolError("the other end does not speak TLS")
-        return stream, Channel(encrypted=True, key=said[len(TLS_BYTE) : SHAKE_BYTES])
+        return stream, Channel(encrypted=True, key=received[len(TLS_BYTE) : HANDSHAKE_BYTES])

@@ -5,16 +5,17 @@
 *Safety*: programs write and watch while the faults of the run occur. *Liveness*: a core of the
 machines is chosen. Everything between them heals, and all other machines stay dead, slow, or unable
 to send or receive. Within bounded time, the core must reach one state, with one clock and one
-fingerprint, and have everything that its members acknowledged. During the whole run it is checked
-that
+fingerprint, and have everything that its members acknowledged. Throughout the run, these
+invariants are checked against a history of everything that was ever written:
 
-    I1  a source's timestamps rise                I3  clocks are truthful
-    I2  reads are monotone: ranks only rise       I5  what was acknowledged is on disk, survives
-    I7  buffers stay below their maxima               a kill, and no two machines share a source
-    I8  no daemon ends, or logs a bug                 and every update was really written
+    I1  the timestamps of a source rise
+    I2  reads are monotonic: ranks only rise
+    I3  clocks are truthful, and every update was really written
+    I5  acknowledged writes are on disk and survive a kill; no two machines share a source
+    I7  buffers stay within their limits
+    I8  no daemon ends, or logs a bug
 
-against a history of everything that was ever written. The seed decides everything. `run_many` runs
-many seeds on several cores.
+The seed decides everything. `run_many` runs many seeds on several cores.
 """
 
 import multiprocessing
@@ -46,12 +47,19 @@ from scuttled.simulation.history import Violation, Written
 from scuttled.simulation.machine import Machine
 from scuttled.simulation.nemesis import Nemesis
 from scuttled.simulation.network import PIPE_BYTES
-from scuttled.simulation.workload import CLASH, TTL_MAX_S, Hungup, Watcher, Writer, calling
+from scuttled.simulation.workload import (
+    CLASH,
+    TTL_MAX_S,
+    Disconnected,
+    Watcher,
+    Writer,
+    open_client,
+)
 from scuttled.simulation.world import Faults, World, run
 
 # Entries by which a log may exceed twice the number of its live ones.
 LOG_HOLES_MAX = 2 * 4096
-EMPTY = Clock()
+EMPTY_CLOCK = Clock()
 
 NODES = (3, 3, 3, 4, 4, 5, 6, 8)
 SAFETY_S = 8.0
@@ -59,21 +67,23 @@ LONG_S = 60.0
 # Writes per second in a run of at least LONG_S; some of them are bursts.
 LONG_RATE = 0.15
 # Seconds for all updates to spread if no fault breaks anything.
-REST_S = 20.0
+SETTLE_S = 20.0
 # Seconds for the core to converge. It takes 10 s to detect a dead link.
 LIVENESS_S = 120.0
 # Seconds after which an absent member is forgotten, in short runs and in long ones.
 FORGET_AFTER_S = (3.0, 30.0)
 NEVER_S = 7 * 86_400.0
 # Share of the runs in which the links form a tree.
-TREES = 0.2
-# Number of links that a machine wants in the other runs, alternately. They include random members.
+TREE_SHARE = 0.2
+# Number of links that a machine wants in the other runs, chosen by the seed. Links to random
+# members count, too.
 LINKS = (2, 3)
 # Seconds between checks of limits and of convergence.
 POLL_S = 0.5
-EQUAL = "nodes with equal clocks have equal contents"
-ENDED = "expired keys do not reappear"
-BOUNDED = "buffers and logs are bounded (I7)"
+EQUAL_CHECK = "nodes with equal clocks have equal contents"
+EXPIRED_CHECK = "expired keys do not reappear"
+BOUNDS_CHECK = "buffers and logs are bounded (I7)"
+MEMBERS_CHECK = "only admitted machines are members"
 
 
 @dataclass(slots=True)
@@ -121,22 +131,23 @@ class Trial:
         self.rate = rate / self.count  # of each writer
         self.keys = rng.choice((2, 8, 60))
         self.world = World(rng.getrandbits(64))
-        self.tree = rng.random() < TREES  # else the links form a ring, and more
-        self.look_s = POLL_S if for_s < LONG_S else 4 * POLL_S
+        self.tree = rng.random() < TREE_SHARE  # else the links form a ring, and more
+        self.poll_s = POLL_S if for_s < LONG_S else 4 * POLL_S
         self._forget_after_s = NEVER_S
         if self.faults.forget:
             self._forget_after_s = FORGET_AFTER_S[for_s >= LONG_S]
         self.machines: list[Machine] = []
         self.writers: list[Writer] = []
-        # If members are forgotten, their rows change so often that some are always in flight.
-        self.unequal = {CLASH, MEMBERS} if self.faults.forget else {CLASH}
+        # Models that need not converge. If members are forgotten, their rows change so often that
+        # some are always in flight.
+        self.may_differ = {CLASH, MEMBERS} if self.faults.forget else {CLASH}
         self.world.history.seen = self.is_held
         self.admission: Admission | None = None  # set if machines have keys
-        register = self.world.register
-        register.clocks_are_right = not any(
+        key_history = self.world.key_history
+        key_history.clocks_are_right = not any(
             (self.faults.jump, self.faults.drift, self.faults.years, self.faults.back)
         )
-        register.states_go_back = self.faults.restore or self.faults.copy
+        key_history.state_may_roll_back = self.faults.restore or self.faults.copy
         self.outcome = Outcome(seed, self.count, self.faults.names)
 
     def run(self) -> Outcome:
@@ -146,16 +157,16 @@ class Trial:
         too.
         """
         shm = Path("/dev/shm")  # noqa: S108 (in memory, if this computer has it)
-        fast = shm if shm.is_dir() else None
-        with tempfile.TemporaryDirectory(prefix="scuttled-", dir=fast) as place:
-            self._place = Path(place)
+        parent = shm if shm.is_dir() else None
+        with tempfile.TemporaryDirectory(prefix="scuttled-", dir=parent) as directory:
+            self._directory = Path(directory)
             try:
                 run(self.world, self.seed, self._main)
-            except Violation as found:
+            except Violation as violation:
                 names = " ".join(self.faults.names) or "none"
-                message = f"seed {self.seed}, {self.count} nodes, faults {names}: {found}"
+                message = f"seed {self.seed}, {self.count} nodes, faults {names}: {violation}"
                 self.outcome.violation = message
-                raise Violation(message) from found
+                raise Violation(message) from violation
             finally:
                 self.outcome.trace = self.world.trace
                 self.outcome.counts = {name: self.world.counts[name] for name in self.faults.names}
@@ -166,6 +177,7 @@ class Trial:
     # --- the cluster ---
 
     async def _main(self) -> None:
+        """Start the cluster, inject faults for `for_s` seconds, and let the core converge."""
         world = self.world
         if self.faults.delay:
             world.network.delay_s = 0.2
@@ -173,30 +185,30 @@ class Trial:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for number in range(self.count):
-                self._add(f"n{number}", self._place / f"n{number}")
-            self._connect()
+                self._add_machine(f"n{number}", self._directory / f"n{number}")
+            self._draw_topology()
             if self.faults.keys:
                 self.admission = Admission(world, self.machines, nursery)
-                self.admission.begin()
-                nursery.start_soon(self.admission.keep_on)
+                self.admission.start()
+                nursery.start_soon(self.admission.run)
             for machine in self.machines:
-                nursery.start_soon(machine.live)
-            nursery.start_soon(self._keep_looking)
-            mischief = Nemesis(world, self.machines, self.faults, nursery, self._copy)
-            nursery.start_soon(mischief.keep_on, self.interval_s)
+                nursery.start_soon(machine.run)
+            nursery.start_soon(self._keep_checking)
+            nemesis = Nemesis(world, self.machines, self.faults, nursery, self._add_copy)
+            nursery.start_soon(nemesis.run, self.interval_s)
             await trio.sleep(self.for_s)
             if self.tree and self.faults.calm:
                 for writer in self.writers:
-                    writer.resting.set()
-                await trio.sleep(REST_S)
+                    writer.stop.set()
+                await trio.sleep(SETTLE_S)
                 self.world.check("no echo: each link carries an update once", self.check_echo)
-            core = await self._choose_core(mischief)
+            core = await self._choose_core(nemesis)
             await self._converge(core)
             self.outcome.virtual_s = trio.current_time()
-            self.outcome.resets = sum(machine.resets_all for machine in self.machines)
+            self.outcome.resets = sum(machine.total_resets for machine in self.machines)
             nursery.cancel_scope.cancel()
 
-    def _add(self, name: str, path: Path) -> Machine:
+    def _add_machine(self, name: str, path: Path) -> Machine:
         rng = self.world.rng
         faults = self.faults
         sync = rng.choice(("normal", "normal", "full", "off"))
@@ -216,29 +228,30 @@ class Trial:
         writer = Writer(machine, faults, rate=self.rate, keys=self.keys)
         self.writers.append(writer)
         self._nursery.start_soon(writer.keep_writing)
-        self._nursery.start_soon(Watcher(machine, clocks_leap=faults.years).keep_watching)
+        self._nursery.start_soon(Watcher(machine, clocks_jump=faults.years).keep_watching)
         return machine
 
-    def _copy(self, machine: Machine, path: Path) -> Machine:
+    def _add_copy(self, machine: Machine, path: Path) -> Machine:
         """Add a machine with a copy of another one's state, which knows the same peers."""
-        copy = self._add(f"n{len(self.machines)}", path)
+        copy = self._add_machine(f"n{len(self.machines)}", path)
         copy.peers = (machine.name, *machine.peers)
         return copy
 
-    def _connect(self) -> None:
+    def _draw_topology(self) -> None:
         """Draw which machine dials which."""
         rng = self.world.rng
         names = [machine.name for machine in self.machines]
         dials: dict[str, list[str]] = {name: [] for name in names}
         if self.tree:
-            edges = [(name, rng.choice(names[:at])) for at, name in enumerate(names) if at]
+            edges = [(name, rng.choice(names[:index])) for index, name in enumerate(names) if index]
         else:  # a ring with additional pairs
             edges = list(zip(names, names[1:] + names[:1], strict=True))
             others = [p for p in combinations(names, 2) if p not in edges and p[::-1] not in edges]
             edges += [pair for pair in others if rng.random() < 1 / len(names)]
         for a, b in edges:
-            ways = ((a, b),), ((b, a),), ((a, b), (b, a))
-            for dialer, listener in rng.choice(ways[:2] if self.tree else ways):
+            # One of the two dials the other, or both do. In a tree only one does.
+            choices = ((a, b),), ((b, a),), ((a, b), (b, a))
+            for dialer, listener in rng.choice(choices[:2] if self.tree else choices):
                 dials[dialer].append(self._address(dialer, listener))
         for machine in self.machines:
             machine.peers = tuple(dials[machine.name])
@@ -249,74 +262,73 @@ class Trial:
 
     # --- the core ---
 
-    async def _choose_core(self, mischief: Nemesis) -> list[Machine]:
+    async def _choose_core(self, nemesis: Nemesis) -> list[Machine]:
         """Heal some of the machines, and break the others for the rest of the run."""
         rng = self.world.rng
-        expelled = self.world.register.tainted
-        left = [machine for machine in self.machines if machine.key not in expelled]
-        count = rng.randint(max(2, len(left) // 2 + 1), len(left))
-        core = sorted(rng.sample(left, count), key=lambda machine: machine.name)
-        mischief.heal(core)
+        expelled = self.world.key_history.expel_requests
+        candidates = [machine for machine in self.machines if machine.key not in expelled]
+        count = rng.randint(max(2, len(candidates) // 2 + 1), len(candidates))
+        core = sorted(rng.sample(candidates, count), key=lambda machine: machine.name)
+        nemesis.heal(core)
         for machine in core:
             if machine.dying is not None:  # the last fault began in this very instant
                 await machine.dying.wait()
         for writer in self.writers:
-            writer.resting.set()
+            writer.stop.set()
         # Some expelled machines keep running. The core must ignore them.
         others = [machine for machine in self.machines if machine not in core]
-        await mischief.break_for_good(
+        await nemesis.break_permanently(
             [other for other in others if other.key not in expelled or rng.random() < 0.5]
         )
         self.outcome.core = [machine.name for machine in core]
         for machine in core:
-            self._nursery.start_soon(machine.live)
+            self._nursery.start_soon(machine.run)
         for machine, peer in zip(core, core[1:] + core[:1], strict=True):
             await self._join(machine, peer)
         if self.admission is not None:
-            self._nursery.start_soon(self.admission.gather, core)
+            self._nursery.start_soon(self.admission.admit_core, core)
         return core
 
     async def _join(self, machine: Machine, peer: Machine) -> None:
         """Have `machine` dial `peer`. The core may have been linked only through other machines."""
         await machine.up.wait()
         try:
-            async with calling(machine) as caller:
+            async with open_client(machine) as client:
                 address = self._address(machine.name, peer.name)
-                answer = await caller.ask("join", addresses=[address])
+                answer = await client.request("join", addresses=[address])
                 if "error" in answer:
                     self.world.violate(f"{machine} could not join {peer}: {answer}")
-        except Hungup:
+        except Disconnected:
             self.world.violate(f"{machine} stopped after the faults ended")
 
     async def _converge(self, core: list[Machine]) -> None:
+        """Wait until the core has one state. It is a violation if that takes LIVENESS_S."""
         began_s = trio.current_time()
-        strangers = self.admission.differences if self.admission is not None else lambda core: []
-        while missing := self.missing(core) or strangers(core):
+        while missing := self.missing(core):
             if trio.current_time() >= began_s + LIVENESS_S:
                 message = f"core {' '.join(self.outcome.core)} not converged {LIVENESS_S:.0f} s"
                 self.world.violate(f"{message} after the faults ended: {missing}")
             await trio.sleep(POLL_S)
         self.outcome.converged_s = trio.current_time() - began_s
-        self.world.check("no acknowledged write is lost", partial(self.check_whole, core))
+        self.world.check("no acknowledged write is lost", partial(self.check_complete, core))
 
-    async def _keep_looking(self) -> None:
+    async def _keep_checking(self) -> None:
         """Check limits regularly, and compare two random nodes."""
         rng = random.Random(self.seed)  # noqa: S311  (a simulation)
         while True:
-            await trio.sleep(self.look_s)
+            await trio.sleep(self.poll_s)
             running = [machine for machine in self.machines if machine.is_up]
             for machine in running:
-                self.world.check(BOUNDED, partial(check_bounds, machine))
+                self.world.check(BOUNDS_CHECK, partial(check_bounds, machine))
                 if not self.faults.years:
-                    self.world.check(ENDED, partial(self.check_ended, machine))
-                if machine.gatekeeper is not None:
-                    look = machine.gatekeeper.look
-                    self.world.check("only admitted machines are members", look)
+                    self.world.check(EXPIRED_CHECK, partial(self.check_expired, machine))
+                if machine.trust_checker is not None:
+                    self.world.check(MEMBERS_CHECK, machine.trust_checker.check)
             if len(running) > 1:
-                one, other = (machine.node for machine in rng.sample(running, 2))
-                self.world.check(EQUAL, partial(self.check_equal, one, other))
+                first, second = (machine.node for machine in rng.sample(running, 2))
+                self.world.check(EQUAL_CHECK, partial(self.check_equal, first, second))
 
-    # --- checks: whether the state of the cluster is right ---
+    # --- checks ---
 
     def is_held(self, name: str, written: Written) -> bool:
         """Return True if any running node holds this very update."""
@@ -328,7 +340,7 @@ class Trial:
                 return True
         return False
 
-    # --- after the core was healed ---
+    # --- checks after the core was healed ---
 
     def missing(self, core: Sequence[Machine]) -> list[str]:
         """Describe what the core lacks to be one cluster with one state, all of it saved."""
@@ -337,6 +349,7 @@ class Trial:
             or [f"{m} has unsaved updates" for m in core if m.node.durability.rows_unsaved]
             or self._differences(core)
             or self._unlinked(core)
+            or (self.admission.differences(core) if self.admission is not None else [])
         )
 
     def _differences(self, core: Sequence[Machine]) -> list[str]:
@@ -346,7 +359,7 @@ class Trial:
         return [
             f"{name} on {machine}"
             for machine, other in zip(core[1:], others, strict=True)
-            for name in sorted({*first, *other} - self.unequal)
+            for name in sorted({*first, *other} - self.may_differ)
             if first.get(name) != other.get(name)
         ]
 
@@ -356,7 +369,7 @@ class Trial:
         Names of peers that have enough links are left out.
         """
         ids = {machine.name: machine.node.author.node_id for machine in core}
-        settled = {
+        satisfied = {
             machine.name: {
                 *machine.node.links,
                 *(p.node_id for p in machine.gossip.dialer.targets.peers() if p.state == FULL),
@@ -365,32 +378,32 @@ class Trial:
         }
         return [
             f"{asker} has no link to the address {name}"
-            for name, (asker, target) in self.world.network.homes.items()
-            if asker in ids and target in ids and ids[target] not in settled[asker]
+            for name, (asker, target) in self.world.network.aliases.items()
+            if asker in ids and target in ids and ids[target] not in satisfied[asker]
         ]
 
-    def check_whole(self, core: Sequence[Machine]) -> None:
+    def check_complete(self, core: Sequence[Machine]) -> None:
         """Check that the core has everything that its members wrote and acknowledged (I5)."""
         history = self.world.history
         for machine in core:
             for name, model in machine.node.models.items():
-                if name not in self.unequal:
+                if name not in self.may_differ:
                     for other in core:
                         history.check_covered(model, other.node.author.source)
 
-    # --- during the run ---
+    # --- checks during the run ---
 
-    def check_equal(self, one: Node, other: Node) -> None:
+    def check_equal(self, first: Node, second: Node) -> None:
         """Check that nodes with equal clocks hold the same updates, as far as these cover them."""
-        for name, model in one.models.items():
-            counterpart = other.models.get(name)
+        for name, model in first.models.items():
+            counterpart = second.models.get(name)
             if (
                 isinstance(model, Slots)
                 and isinstance(counterpart, Slots)
                 and model.clock == counterpart.clock
             ):
                 for holder, peer in ((model, counterpart), (counterpart, model)):
-                    for update in holder.history(EMPTY):
+                    for update in holder.history(EMPTY_CLOCK):
                         written = Written(update, slot_of(update.record), 0)
                         is_covered = holder.clock.covers(update.source, update.timestamp)
                         if is_covered and not self.world.history.holds(peer, written):
@@ -399,23 +412,23 @@ class Trial:
                             )
                             raise Violation(message)
 
-    def check_ended(self, machine: Machine) -> None:
+    def check_expired(self, machine: Machine) -> None:
         """Check that no key is shown again after it was reported as expired.
 
-        If another entry has filled its slot since, the old one may be uncovered: by a node that
-        takes back what it stamped in the future.
+        If another entry has filled its slot since, the old one may be uncovered: a node may
+        take back an update that it stamped in the future.
         """
         now_s = trio.current_time()
         for name, model in machine.node.models.items():
             if not isinstance(model, Slots):
                 continue
-            ended = machine.ended.setdefault(name, {})
+            expired = machine.expired.setdefault(name, {})
             for slot in model.ended():
-                ended.setdefault(slot, now_s)
-            for slot, told_s in list(ended.items()):
+                expired.setdefault(slot, now_s)
+            for slot, expired_s in list(expired.items()):
                 if model.lookup(slot.slot) != slot:
-                    del ended[slot]
-                elif model.live(slot.slot, model.now_ms()) and now_s > told_s + TTL_MAX_S:
+                    del expired[slot]
+                elif model.live(slot.slot, model.now_ms()) and now_s > expired_s + TTL_MAX_S:
                     raise Violation(f"{machine} shows {slot} of {name} again after it expired")
 
     def check_echo(self) -> None:
@@ -423,11 +436,13 @@ class Trial:
 
         This holds if the links form a tree and no connection breaks.
         """
-        links = [each for machine in self.machines for each in machine.gossip.counted()]
-        came = sum(link.updates_in for link in links)
+        links = [link for machine in self.machines for link in machine.gossip.counted()]
+        received = sum(link.updates_in for link in links)
         written = self.world.history.count
-        if came > written * (len(self.machines) - 1):
-            raise Violation(f"{written} updates arrived {came} times at {len(self.machines)} nodes")
+        if received > written * (len(self.machines) - 1):
+            raise Violation(
+                f"{written} updates arrived {received} times at {len(self.machines)} nodes"
+            )
 
 
 def _state(machine: Machine, at_ms: int) -> dict[str, Any]:
@@ -436,12 +451,13 @@ def _state(machine: Machine, at_ms: int) -> dict[str, Any]:
     Deletions are left out, since one node may forget them earlier than another.
     """
     return {
-        name: (model.clock.copy_times(), _print(model, at_ms))
+        name: (model.clock.copy_times(), _fingerprint(model, at_ms))
         for name, model in machine.node.models.items()
     }
 
 
-def _print(model: Any, at_ms: int) -> list[int]:
+def _fingerprint(model: Any, at_ms: int) -> list[int]:
+    """Compute the fingerprint of a model in one go, which a daemon does in steps."""
     steps = fingerprint(model, at_ms)
     while True:
         try:
@@ -455,25 +471,25 @@ def check_bounds(machine: Machine) -> None:
     for link in machine.node.links.values():
         sessions = link.exchange.sessions.values()
         for bounds in (link.bounds(), *(session.bounds() for session in sessions)):
-            for name, (size, most) in bounds.items():
-                _within(f"{machine}: {name}", size, most)
+            for name, (size, limit) in bounds.items():
+                _check_limit(f"{machine}: {name}", size, limit)
     for name, model in machine.node.models.items():
-        held = sum(len(segment.records) for segment in model.log.segments)
-        _within(f"{machine}: log of {name}", held, 2 * model.log.live + LOG_HOLES_MAX)
-    for way in machine.world.network.ways.values():
-        for pipe in way.pipes:
-            _within("bytes in transit", pipe.size, PIPE_BYTES)
+        entries = sum(len(segment.records) for segment in model.log.segments)
+        _check_limit(f"{machine}: log of {name}", entries, 2 * model.log.live + LOG_HOLES_MAX)
+    for route in machine.world.network.routes.values():
+        for pipe in route.pipes:
+            _check_limit("bytes in transit", pipe.size, PIPE_BYTES)
 
 
-def _within(what: str, seen: int, most: int) -> None:
-    if seen > most:
-        raise Violation(f"{what}: {seen} (allowed: at most {most})")
+def _check_limit(what: str, size: int, limit: int) -> None:
+    if size > limit:
+        raise Violation(f"{what}: {size} (allowed: at most {limit})")
 
 
 # --- many runs, on several cores ---
 
-CHUNK = 8  # seeds that a process receives at a time
-_ENDING = frozenset((signal.SIGTERM, signal.SIGHUP))
+CHUNK_SEEDS = 8  # seeds that a process receives at a time
+_STOP_SIGNALS = frozenset((signal.SIGTERM, signal.SIGHUP))
 
 
 @dataclass(frozen=True, slots=True)
@@ -524,17 +540,17 @@ def run_many(plan: Plan, seeds: Iterable[int], jobs: int) -> Iterator[Outcome]:
         return
     # Each process starts empty, so no run can see the state of another.
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(jobs, mp_context=context, initializer=_begin_worker) as pool:
+    with ProcessPoolExecutor(jobs, mp_context=context, initializer=_init_worker) as pool:
         try:
             # Submit all runs while signals are blocked. Otherwise a signal could arrive after a
             # process was started and before it received its work. The new processes inherit the
             # mask. SIGINT stays blocked in them, because a terminal sends Ctrl-C to all processes,
             # and the parent handles it.
-            before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, *_ENDING})
+            old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, *_STOP_SIGNALS})
             try:
-                outcomes = pool.map(partial(run_one, plan), seeds, chunksize=CHUNK)
+                outcomes = pool.map(partial(run_one, plan), seeds, chunksize=CHUNK_SEEDS)
             finally:
-                signal.pthread_sigmask(signal.SIG_SETMASK, before)
+                signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
             yield from outcomes
         except BaseException:
             # Leaving the block would wait for all runs that were submitted, which may take hours.
@@ -544,9 +560,9 @@ def run_many(plan: Plan, seeds: Iterable[int], jobs: int) -> Iterator[Outcome]:
             raise
 
 
-def _begin_worker() -> None:
+def _init_worker() -> None:
     """Make this worker process end together with its parent, however that ends."""
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDING)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
     parent = multiprocessing.parent_process()
     assert parent is not None
 

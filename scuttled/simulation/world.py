@@ -1,9 +1,8 @@
 """Virtual time for trio's tasks, and the state shared by one run: random numbers, trace, history.
 
 The whole cluster is one trio run, under a clock that jumps when all tasks wait. The seed also
-decides which of the tasks that are ready runs first, so a run can be repeated byte for byte. For
-that, trio has an internal switch, which it provides for tests. It is set for the duration of a run,
-and restored afterwards.
+decides which of the tasks that are ready runs first, so a run can be repeated byte for byte. trio
+has no public interface for that: see `seeded_scheduling`.
 """
 
 import gc
@@ -18,19 +17,19 @@ from hashlib import blake2b
 from math import ceil, inf
 
 import trio
-from trio._core import _run as internals
+from trio._core import _run as trio_internals
 from trio.testing import MockClock
 
 from scuttled.errors import UsageError
-from scuttled.simulation.history import History, Register, Violation
+from scuttled.simulation.history import History, KeyHistory, Violation
 from scuttled.simulation.network import KeyIssuer, Network
 
 # --- faults: one switch for each, with the sentence that describes it ---
 
 
-def _fault(message: str) -> bool:
+def _fault(description: str) -> bool:
     """Return a field of Faults, which is off by default."""
-    return field(default=False, metadata={"description": message})
+    return field(default=False, metadata={"description": description})
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,15 +82,21 @@ class Faults:
 
         With `newest` false, seeds that are older than the newest faults replay their original runs.
         """
-        share = rng.choice((0.15, 0.4, 0.4, 0.8, 0.8, 0.0))
+        probability = rng.choice((0.15, 0.4, 0.4, 0.8, 0.8, 0.0))
         drawn = {
-            name: rng.random() < share for name in DESCRIPTIONS if name not in (*LATE, *NEWEST)
+            name: rng.random() < probability
+            for name in DESCRIPTIONS
+            if name not in (*LATE, *NEWEST)
         }
-        if not share:
+        if not probability:
             drawn |= {name: rng.random() < 0.5 for name in sorted(CALM)}
-        late = random.Random()  # noqa: S311  (a simulation)
-        late.setstate(rng.getstate())
-        drawn |= {name: late.random() < share / 2 for name in (LATE + NEWEST if newest else LATE)}
+        # Later faults use a copy of the generator, so that the caller's next draws stay the same.
+        late_rng = random.Random()  # noqa: S311  (a simulation)
+        late_rng.setstate(rng.getstate())
+        drawn |= {
+            name: late_rng.random() < probability / 2
+            for name in (LATE + NEWEST if newest else LATE)
+        }
         return cls(**drawn)
 
     @property
@@ -128,15 +133,15 @@ class World:
         # The source of all random numbers in the run.
         self.rng = random.Random(seed)  # noqa: S311  (a simulation)
         self.history = History()
-        self.network = Network(self.rng, self._arrived)
-        self.local = Network(self.rng, self.note)  # between programs and their daemons
+        self.network = Network(self.rng, self._on_network_data)
+        self.local = Network(self.rng, self.add_to_trace)  # between programs and their daemons
         self.local.delay_s = 0.0
         self.counts: Counter[str] = Counter()  # how often each fault happened
         self.checks: Counter[str] = Counter()  # how often each check was made
-        self.locksmith = KeyIssuer()
-        self.register = Register()
+        self.key_issuer = KeyIssuer()
+        self.key_history = KeyHistory()
         self.violation: Violation | None = None
-        self.over = trio.CancelScope()
+        self.cancel_scope = trio.CancelScope()  # cancelled by the first violation
         self._trace = blake2b(digest_size=8)
 
     @property
@@ -144,38 +149,37 @@ class World:
         """Hash over everything that has happened so far."""
         return self._trace.hexdigest()
 
-    def note(self, who: str, data: bytes) -> None:
+    def add_to_trace(self, label: str, data: bytes) -> None:
         """Add data that arrived somewhere to the trace."""
         now_us = round(trio.current_time() * 1e6)
-        self._trace.update(b"%d %s %d " % (now_us, who.encode(), len(data)) + data)
+        self._trace.update(b"%d %s %d " % (now_us, label.encode(), len(data)) + data)
 
-    def _arrived(self, who: str, data: bytes) -> None:
-        """Record data that went from one machine to another. `who` is FROM>TO."""
-        self.note(who, data)
-        if self.register.lines:
-            look = partial(self.register.check_wire, who.partition(">")[2], data)
-            self.check("secrets are sent only to the machine that issued them", look)
+    def _on_network_data(self, direction: str, data: bytes) -> None:
+        """Record data that went from one machine to another. `direction` is FROM>TO."""
+        self.add_to_trace(direction, data)
+        if self.key_history.invitations:
+            check = partial(self.key_history.check_wire, direction.partition(">")[2], data)
+            self.check("secrets are sent only to the machine that issued them", check)
 
-    def violate(self, found: Violation | str) -> None:
+    def violate(self, message: str) -> None:
         """End the run with the first violation.
 
         This does not raise, because the caller may be deep inside a daemon.
         """
         if self.violation is None:
-            text = str(found)
-            self.violation = Violation(f"at {trio.current_time():.3f} s: {text}")
-            self.over.cancel()
+            self.violation = Violation(f"at {trio.current_time():.3f} s: {message}")
+            self.cancel_scope.cancel()
 
-    def check(self, what: str, look: Callable[[], object]) -> None:
+    def check(self, what: str, check: Callable[[], object]) -> None:
         """Count a check and run it. An AssertionError in it is a violation."""
         self.checks[what] += 1
         try:
-            look()
-        except AssertionError as found:
-            self.violate(f"{found}")
+            check()
+        except AssertionError as error:
+            self.violate(str(error))
 
 
-class _Bugs(logging.Handler):
+class _ViolationHandler(logging.Handler):
     """Turns a logged exception into a violation.
 
     Daemons survive a bug that a peer or a program can trigger, and log it. A simulated run ends.
@@ -203,36 +207,42 @@ def stepping_clock() -> MockClock:
         if 0 < sleep_s < inf:
             clock.jump(max(1, ceil(sleep_s / STEP_S - ROUNDING)) * STEP_S)
 
+    # trio calls this private method when all tasks wait. It has no public hook for that.
     clock._autojump = jump  # type: ignore[method-assign]
     return clock
 
 
 @contextmanager
 def seeded_scheduling(seed: int) -> Iterator[None]:
-    """Make trio choose the order of its tasks by `seed`."""
-    before = internals._ALLOW_DETERMINISTIC_SCHEDULING
-    state = internals._r.getstate()
-    internals._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
-    internals._r.seed(seed)
+    """Make trio choose the order of its tasks by `seed`, for the duration of the block."""
+    # This needs private names of trio (checked with 0.35). Its run loop shuffles the ready tasks
+    # with the generator `_r`, and first puts them in a repeatable order only if the switch is set.
+    # No public interface reaches either: `trio.run` takes no seed, and instruments can observe
+    # tasks but not reorder them. trio sets the switch itself only as a plugin of Hypothesis, for
+    # the whole process, and Hypothesis is not a dependency of `scuttled simulate`.
+    was_allowed = trio_internals._ALLOW_DETERMINISTIC_SCHEDULING
+    rng_state = trio_internals._r.getstate()
+    trio_internals._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
+    trio_internals._r.seed(seed)
     try:
         yield
     finally:
-        internals._ALLOW_DETERMINISTIC_SCHEDULING = before  # type: ignore[misc]
-        internals._r.setstate(state)
+        trio_internals._ALLOW_DETERMINISTIC_SCHEDULING = was_allowed  # type: ignore[misc]
+        trio_internals._r.setstate(rng_state)
 
 
 def run(world: World, seed: int, main: Callable[[], Awaitable[object]]) -> None:
     """Run `main` in virtual time. Raises Violation."""
 
-    async def until_over() -> None:
-        with world.over:
+    async def until_violation() -> None:
+        with world.cancel_scope:
             await main()
 
     # Log nothing during the run, but report logged exceptions as violations.
     logger = logging.getLogger("scuttled")
-    bugs = _Bugs(world)
-    before = logger.level, logger.propagate
-    logger.addHandler(bugs)
+    handler = _ViolationHandler(world)
+    old_level, old_propagate = logger.level, logger.propagate
+    logger.addHandler(handler)
     logger.setLevel(logging.ERROR)
     logger.propagate = False
     # Run the garbage collector less often. Daemons create few cycles, and finding them would take a
@@ -241,11 +251,11 @@ def run(world: World, seed: int, main: Callable[[], Awaitable[object]]) -> None:
     gc.set_threshold(20_000, 20, 50)
     try:
         with seeded_scheduling(seed):
-            trio.run(until_over, clock=stepping_clock())
+            trio.run(until_violation, clock=stepping_clock())
     finally:
         gc.set_threshold(*thresholds)
-        logger.removeHandler(bugs)
-        logger.setLevel(before[0])
-        logger.propagate = before[1]
+        logger.removeHandler(handler)
+        logger.setLevel(old_level)
+        logger.propagate = old_propagate
     if world.violation is not None:
         raise world.violation

@@ -84,7 +84,7 @@ def partition(fleet, nodes):
     for side in (half, other):
         write(side, side[0])
     for way in ways:
-        way.free()
+        way.unblock()
     one_s = seconds_until(fleet.is_agreed, "the halves hold the same")
     known_s = seconds_until(lambda: not any(d.missed() for d in nodes), "none is taken for down")
     time.sleep(REST_S)

@@ -156,13 +156,14 @@ def test_machines_are_admitted_expelled_and_return():
     trials = [Trial(seed, faults=KEYS) for seed in range(12)]
     for trial in trials:
         trial.run()
-    registers = [trial.world.register for trial in trials]
-    used = [line for register in registers for line in register.lines if line.shown]
-    assert sum(len(register.tainted) for register in registers) > 6, "few were expelled"
-    assert sum(len(line.shown) > line.uses for line in used) > 1, "few were used too often"
-    assert sum(max(t.shown.values()) >= t.until_s for t in used) > 1, "few were used too late"
+    registers = [trial.world.key_history for trial in trials]
+    used = [line for register in registers for line in register.invitations if line.used_at_s]
+    assert sum(len(register.expel_requests) for register in registers) > 6, "few were expelled"
+    assert sum(len(line.used_at_s) > line.uses for line in used) > 1, "few were used too often"
+    assert sum(max(t.used_at_s.values()) >= t.until_s for t in used) > 1, "few were used too late"
     assert any(
-        len({m.key for m in trial.machines} | trial.world.register.tainted) > len(trial.machines)
+        len({m.key for m in trial.machines} | trial.world.key_history.expel_requests)
+        > len(trial.machines)
         for trial in trials
     ), "no machine returned with a new key"
 

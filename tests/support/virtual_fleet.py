@@ -179,7 +179,7 @@ class VirtualDaemon(Daemon):
         self._cut_off()
         self._scope.cancel()
         self._fleet.time.until(lambda: not self.is_running, PATIENCE_S)
-        disk.put_back(contents)  # whatever the dying daemon still wrote
+        disk.restore(contents)  # whatever the dying daemon still wrote
 
     def _cut_off(self):
         self._fleet.network.cut_all(self.address)
@@ -206,7 +206,7 @@ class VirtualDaemon(Daemon):
 
     def resume(self):
         for way in self._fleet.ways(self):
-            way.free()
+            way.unblock()
 
     def log(self):
         return "\n".join(self.log_lines)
@@ -259,7 +259,7 @@ class VirtualFleet(Fleet):
         self.network = Network(rng, _ignore)
         self.local = Network(rng, _ignore)
         self.local.delay_s = 0.0
-        self.locksmith = KeyIssuer()
+        self.key_issuer = KeyIssuer()
         self.commands = ExitStack()
         self.strangers = 0
         """Connections that tests made to gossip ports."""
@@ -329,11 +329,11 @@ class VirtualFleet(Fleet):
         pairs = [
             pair for there in far for pair in ((daemon.address, there), (there, daemon.address))
         ]
-        found = [self.network.way(*pair) for pair in pairs]
+        found = [self.network.route(*pair) for pair in pairs]
         if not others:
             found += [
-                self.local.way("program", daemon.socket),
-                self.local.way(daemon.socket, "program"),
+                self.local.route("program", daemon.socket),
+                self.local.route(daemon.socket, "program"),
             ]
         return found
 
@@ -344,7 +344,7 @@ class VirtualFleet(Fleet):
 
     def dial(self, path, timeout_s):
         """Connect to a control socket, in place of `scuttled.client`. Raises OSError."""
-        ways = self.local.way("program", path), self.local.way(path, "program")
+        ways = self.local.route("program", path), self.local.route(path, "program")
         blocks = [way.blocks for way in ways]
         for way in ways:
             way.blocks = 0  # the kernel takes a connection for a process that is stopped, too

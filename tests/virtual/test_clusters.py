@@ -83,7 +83,7 @@ def test_parted_halves_find_each_other_and_converge(fleet, nodes):
         half[0].cli("set", half[0].name, "v")
     fleet.time.sleep(1)
     for way in ways:
-        way.free()
+        way.unblock()
     until(fleet.is_agreed, "both halves hold the same", timeout_s=60)
     until(lambda: not any(d.missed() for d in nodes), "none is taken for down", timeout_s=15)
     assert set(nodes[5].state()) == {halves[0][0].name, halves[1][0].name}

@@ -161,7 +161,7 @@ def test_a_joining_node_sends_its_secret_to_the_inviter_only(fleet):
     fleet.addresses.update(_ADDRESSES)  # on one machine, nodes need no invitation
     a, b, impostor = [fleet.daemon(name) for name in "abc"]
     sent = bytearray()
-    fleet.network.note = lambda way, data: sent.extend(data)  # virtual TLS encrypts nothing
+    fleet.network.on_data = lambda way, data: sent.extend(data)  # virtual TLS encrypts nothing
     line = _invite(a)
     astray = _altered(line, addresses=(impostor.address,))
     assert b.cli("join", astray, "--timeout", "5s", check=False).returncode != 0

@@ -482,7 +482,7 @@ class Futures(Encounters):
     def _check(self):
         super()._check()
         for walker in self.there:
-            self.witnesses[walker.number].look()
+            self.witnesses[walker.number].read_and_check()
 
     def _sane_offset(self):
         return self.rng.randint(-SANE_MS // 2, SANE_MS // 2)
