@@ -1,6 +1,7 @@
 """The paper's two experiments: the load that doubles (fig. 2), and flow control.
 
-The cluster is an array of copies. Schedule and measurements are those of the paper.
+The cluster is a numpy array with each node's copy of each key. Schedule and measurements are
+those of the paper.
 """
 
 import os
@@ -19,9 +20,9 @@ from scuttled.protocol.flow_control import PAPER, Flow
 
 # --- copies of every key on every node ---
 #
-# Each write has a number, greater than those before it. So a node holds a row of numbers: which
-# write of each key. What else is known of a write is kept once: when it was made, and when its
-# owner wrote the key again, from which moment on a copy of it is stale.
+# Writes are numbered in order. The state of a node is a row with one number per key: the write
+# that it holds. A copy becomes stale when the owner writes the key again. That time is the same
+# for all nodes, so it is stored once per write.
 #
 #     held      nodes x (owners * keys)   the number of the write that is held; 0: none
 #     seen      nodes x owners            the greatest number seen from each owner (scuttlebutt)
@@ -62,22 +63,22 @@ class Copies:
         self.stale_from_s[self.latest[index]] = at_s
         self.latest[index] = self.held[node, index] = self.seen[node, node] = self.writes
 
-    def missing(self, giver: int, taker: int) -> Numbers:
-        """Return the keys that the taker lacks, compared key by key (precise reconciliation)."""
-        return np.flatnonzero(self.held[giver] > self.held[taker])
+    def missing(self, sender: int, receiver: int) -> Numbers:
+        """Return the keys that the receiver lacks, compared key by key (precise reconciliation)."""
+        return np.flatnonzero(self.held[sender] > self.held[receiver])
 
-    def unseen(self, giver: int, taker: int) -> Numbers:
-        """Return the keys that the taker lacks according to its version vector (scuttlebutt)."""
-        return np.flatnonzero(self.held[giver] > self.seen[taker][self.owners])
+    def unseen(self, sender: int, receiver: int) -> Numbers:
+        """Return the keys that the receiver lacks according to its version vector (scuttlebutt)."""
+        return np.flatnonzero(self.held[sender] > self.seen[receiver][self.owners])
 
-    def give(self, giver: int, taker: int, keys: Numbers) -> None:
-        """Send keys to the taker, which keeps those that are newer than its own."""
-        given = self.held[giver, keys]
-        newer = given > self.held[taker, keys]
+    def give(self, sender: int, receiver: int, keys: Numbers) -> None:
+        """Send keys to the receiver, which keeps those that are newer than its own."""
+        versions = self.held[sender, keys]
+        newer = versions > self.held[receiver, keys]
         keys = keys[newer]
-        given = given[newer]
-        self.held[taker, keys] = given
-        np.maximum.at(self.seen[taker], self.owners[keys], given)
+        versions = versions[newer]
+        self.held[receiver, keys] = versions
+        np.maximum.at(self.seen[receiver], self.owners[keys], versions)
 
     def waiting_s(self, now_s: float) -> Times:
         """Return how long each copy has been stale, with one row per node.
@@ -87,11 +88,11 @@ class Copies:
         return np.where(self.held != self.latest, now_s - self.stale_from_s[self.held], 0.0)
 
 
-# --- who writes which key when: the same for every order of sending ---
+# --- the schedule of writes and gossip, which is the same for every order of sending ---
 #
-# Each node gossips once a second, at a moment of its own, with another node at random. It writes
-# at random moments of the second, as often as a Poisson draw says, each time one of its own keys
-# at random. (The paper gives mean rates; Poisson is our assumption.)
+# Each node gossips with a random peer once a second, at its own fixed offset. Its writes are a
+# Poisson process, and each picks one of its own keys at random. (The paper gives mean rates;
+# Poisson is our assumption.)
 
 NODES = 128
 KEYS = 64  # per node
@@ -186,27 +187,27 @@ def means_between(rows: Sequence[Sequence[float]], start_s: int, stop_s: int) ->
 
 # --- orders of sending, when a message can't hold all that the peer lacks ---
 #
-# The paper has four. Two know key by key what the peer holds (precise reconciliation), and go by
+# The paper has four. Two know key by key what the peer holds (precise reconciliation), and sort by
 # the time of the write. Two know the greatest version of each source (scuttlebutt), so they must
-# send the versions of a source in their order, and may choose among sources.
+# send the versions of a source in order, and can only choose among sources.
 #
 # Ours may send in any order, since entries move data and only a commit moves the clock (I3). Half
-# of a message goes to what has been stale longest at that peer, half to what was written last:
-# the first half bounds how old anything gets, the second sends what will not be overwritten at
-# once.
+# of a message holds the keys that have been stale longest at that peer, which bounds staleness.
+# The other half holds the latest writes, which will not be overwritten at once.
 
 ORDERS = ("newest", "oldest", "breadth", "depth", "ours")
 BY_VECTOR = ("breadth", "depth")  # these only know the version vector of the peer
 
 
 def choose(
-    order: str, copies: Copies, giver: int, taker: int, budget: int, rng: np.random.Generator
+    order: str, copies: Copies, sender: int, receiver: int, budget: int, rng: np.random.Generator
 ) -> tuple[Numbers, int]:
-    """Return the keys that the giver sends, at most `budget`, and how many the taker lacks."""
-    keys = (copies.unseen if order in BY_VECTOR else copies.missing)(giver, taker)
+    """Return the keys that the sender sends, at most `budget`, and how many the receiver lacks."""
+    compare = copies.unseen if order in BY_VECTOR else copies.missing
+    keys = compare(sender, receiver)
     if len(keys) <= budget:
         return keys, len(keys)
-    versions = copies.held[giver, keys]
+    versions = copies.held[sender, keys]
     owners = copies.owners[keys]
     ranking: Numbers
     match order:
@@ -215,18 +216,18 @@ def choose(
         case "oldest":
             ranking = np.argsort(versions)
         case "breadth":  # the oldest version of each source, then the next ones, in random order
-            luck = rng.permutation(copies.nodes)
+            tiebreak = rng.permutation(copies.nodes)
             by_owner = np.lexsort((versions, owners))
-            in_turn = owners[by_owner]
+            sorted_owners = owners[by_owner]
             # The place of each version among those of its owner.
-            places = np.arange(len(keys)) - np.searchsorted(in_turn, in_turn)
-            ranking = by_owner[np.lexsort((luck[in_turn], places))]
+            positions = np.arange(len(keys)) - np.searchsorted(sorted_owners, sorted_owners)
+            ranking = by_owner[np.lexsort((tiebreak[sorted_owners], positions))]
         case "depth":  # all versions of the source of which most are missing, then of the next one
-            luck = rng.permutation(copies.nodes)
+            tiebreak = rng.permutation(copies.nodes)
             counts = np.bincount(owners, minlength=copies.nodes)
-            ranking = np.lexsort((versions, luck[owners], -counts[owners]))
-        case _:  # ours: half of what has been stale longest at the taker, half of the latest writes
-            since_s = copies.stale_from_s[copies.held[taker, keys]]
+            ranking = np.lexsort((versions, tiebreak[owners], -counts[owners]))
+        case _:  # ours: half for the keys that are stale longest, half for the latest writes
+            since_s = copies.stale_from_s[copies.held[receiver, keys]]
             by_wait = np.argsort(since_s, kind="stable")
             others = by_wait[budget // 2 :]
             latest = others[np.argsort(-versions[others])]
@@ -271,34 +272,37 @@ def _run(
     """
     nodes = timetable.nodes
     copies = Copies(nodes, timetable.keys)
-    course = Measurements(order, nodes)
+    run = Measurements(order, nodes)
     # Random numbers for the orders only, so that all orders see the same schedule.
-    luck = np.random.default_rng([timetable.seed, 1])
+    order_rng = np.random.default_rng([timetable.seed, 1])
     for second, limit in enumerate(limits):
-        rates = [max(flow.allowed, 0.0) for flow in flows] or [rate_per_s(second)] * nodes
+        if flows:
+            rates = [max(flow.allowed, 0.0) for flow in flows]
+        else:
+            rates = [rate_per_s(second)] * nodes
         for event in timetable.second(second, rates):
-            one, other = event.node, event.other
             if event.is_write:
-                copies.write(one, other, event.at_s)
+                copies.write(event.node, event.other, event.at_s)
                 continue
+            node, peer = event.node, event.other
             # Both digests are exchanged first, so neither node takes the other's updates into
             # account.
-            push, wanted = choose(order, copies, one, other, limit, luck)
-            pull, _ = choose(order, copies, other, one, limit, luck)
-            copies.give(one, other, push)
-            copies.give(other, one, pull)
+            push, lacking = choose(order, copies, node, peer, limit, order_rng)
+            pull, _ = choose(order, copies, peer, node, limit, order_rng)
+            copies.give(node, peer, push)
+            copies.give(peer, node, pull)
             if flows and second >= LIMITED_FROM_S:
                 # They exchange their rates. The node that began also counts a new round.
-                mine, theirs = flows[one].rates, flows[other].rates
-                flows[one].meet(mine, theirs)
-                flows[other].meet(theirs, mine)
-                flows[one].next_round(over=wanted > limit)
-        course.measure(copies, second + 1)
-        course.rate.append(float(np.mean(rates)))
-    return course
+                node_rates, peer_rates = flows[node].rates, flows[peer].rates
+                flows[node].meet(node_rates, peer_rates)
+                flows[peer].meet(peer_rates, node_rates)
+                flows[node].next_round(over=lacking > limit)
+        run.measure(copies, second + 1)
+        run.rate.append(float(np.mean(rates)))
+    return run
 
 
-# --- points of the paper's own figures, and what our run has in their place ---
+# --- points of the paper's figures, compared with our results ---
 #
 # They were read off published images by eye; some are accurate to five per cent, some hardly to
 # ten. The paper does not say whose staleness its curves show. They have the steps and bumps of a
@@ -307,7 +311,7 @@ def _run(
 # than the peak of the mean.
 
 Measure = Callable[[Measurements], Sequence[float]]
-Courses = Mapping[tuple[str, int], Measurements]  # by order and number of nodes
+Runs = Mapping[tuple[str, int], Measurements]  # by order and number of nodes
 
 
 class Point(NamedTuple):
@@ -336,35 +340,35 @@ class Row(NamedTuple):
         return self.here / self.paper if self.paper else None
 
 
-def rows(points: Sequence[Point], flows: Courses) -> Iterator[Row]:
+def rows(points: Sequence[Point], runs: Runs) -> Iterator[Row]:
     """Yield the result of every point for every order, even if the paper has no value for it."""
     for point in points:
-        for (order, nodes), course in flows.items():
-            values = list(point.measure(course))
-            cuts = quantiles(values, n=20, method="inclusive") if len(values) > 1 else values
+        for (order, nodes), run in runs.items():
+            values = list(point.measure(run))
+            percentiles = quantiles(values, n=20, method="inclusive") if len(values) > 1 else values
             paper = point.paper.get(nodes, {}).get(order)
-            yield Row(point, order, nodes, paper, fmean(values), cuts[0], cuts[-1])
+            yield Row(point, order, nodes, paper, fmean(values), percentiles[0], percentiles[-1])
 
 
 def _stale_at(second: int) -> Measure:
     """Return a measure: the number of stale keys at the end of a second."""
-    return lambda course: course.stale[second - 1]
+    return lambda run: run.stale[second - 1]
 
 
 def _mean_rate(start_s: int, stop_s: int) -> Measure:
     """Return a measure: the mean rate in a period."""
-    return lambda course: [fmean(course.rate[start_s:stop_s])]
+    return lambda run: [fmean(run.rate[start_s:stop_s])]
 
 
-def _reached(course: Measurements) -> list[float]:
+def _rate_reached_s(run: Measurements) -> list[float]:
     """Return the second in which the rate comes within 10 % of its later mean."""
-    level = 0.9 * fmean(course.rate[65:HALVED_FROM_S])
-    return [next(second for second, rate in enumerate(course.rate) if rate >= level)]
+    level = 0.9 * fmean(run.rate[65:HALVED_FROM_S])
+    return [next(second for second, rate in enumerate(run.rate) if rate >= level)]
 
 
 FIG2 = [
     Point(
-        "stale, 15-25 s", "keys", lambda course: means_between(course.stale, 15, 25),
+        "stale, 15-25 s", "keys", lambda run: means_between(run.stale, 15, 25),
         {128: {"newest": 400, "oldest": 400, "breadth": 400, "depth": 400}},
     ),
     Point(
@@ -380,21 +384,21 @@ FIG2 = [
         {128: {"newest": 400, "oldest": 1050, "breadth": 780, "depth": 400}},
     ),
     Point(
-        "nothing stale from", "s", lambda course: course.fresh_at_s(),
+        "nothing stale from", "s", lambda run: run.fresh_at_s(),
         {128: {"newest": 124, "oldest": 128, "breadth": 127, "depth": 125}},
     ),
     Point(
-        "staleness at 98 s", "s", lambda course: course.age_s[97],
+        "staleness at 98 s", "s", lambda run: run.age_s[97],
         {128: {"oldest": 44, "breadth": 60}},
     ),
     Point(
-        "peak staleness", "s", lambda course: course.peaks_s(LIMITED_FROM_S + 1, FIG2_S),
+        "peak staleness", "s", lambda run: run.peaks_s(LIMITED_FROM_S + 1, FIG2_S),
         {128: {"newest": 73, "breadth": 62, "depth": 24}},
     ),
 ]  # fmt: skip
 
 
-def _each(of_64: float, of_128: float) -> dict[int, dict[str, float]]:
+def _for_all_orders(of_64: float, of_128: float) -> dict[int, dict[str, float]]:
     """Return the paper's values where its three orders have the same one."""
     orders = ("newest", "oldest", "depth")
     return {64: dict.fromkeys(orders, of_64), 128: dict.fromkeys(orders, of_128)}
@@ -405,22 +409,22 @@ def _each(of_64: float, of_128: float) -> dict[int, dict[str, float]]:
 # staleness of all curves together. The paper's image does not show for how many nodes the peaks of
 # 10 and 12.5 s are.
 FLOW = [
-    Point("rate, 65-90 s", "/s", _mean_rate(65, 90), _each(2.0, 1.0)),
-    Point("that rate is reached at", "s", _reached, _each(58, 39)),
+    Point("rate, 65-90 s", "/s", _mean_rate(65, 90), _for_all_orders(2.0, 1.0)),
+    Point("that rate is reached at", "s", _rate_reached_s, _for_all_orders(58, 39)),
     Point(
-        "least rate after 90 s", "/s", lambda course: [min(course.rate[HALVED_FROM_S:140])],
+        "least rate after 90 s", "/s", lambda run: [min(run.rate[HALVED_FROM_S:140])],
         {
             64: {"newest": 0.65, "oldest": 0.65, "depth": 0.65},
             128: {"newest": 0.35, "oldest": 0.25, "depth": 0.35},
         },
     ),
-    Point("rate, 125-180 s", "/s", _mean_rate(125, FLOW_S), _each(1.0, 0.5)),
+    Point("rate, 125-180 s", "/s", _mean_rate(125, FLOW_S), _for_all_orders(1.0, 0.5)),
     Point(
         "staleness, 65-90 s", "s",
-        lambda course: means_between(course.age_s, 65, HALVED_FROM_S), _each(5, 5),
+        lambda run: means_between(run.age_s, 65, HALVED_FROM_S), _for_all_orders(5, 5),
     ),
     Point(
-        "peak staleness after 90 s", "s", lambda course: course.peaks_s(HALVED_FROM_S, FLOW_S),
+        "peak staleness after 90 s", "s", lambda run: run.peaks_s(HALVED_FROM_S, FLOW_S),
         {64: {"newest": 14}, 128: {"newest": 21, "oldest": 12.5, "depth": 10}},
     ),
 ]  # fmt: skip
@@ -439,35 +443,40 @@ class Experiment:
 
     name: str  # fig2 or flow
     seed: int
-    # The measurements of each run.
-    flows: Courses
+    runs: Runs
     rows: list[Row]
 
 
 def fig2(seed: int) -> Experiment:
     """Double the load for fifty seconds, with the paper's four orders and ours."""
-    flows = _run_all(run_fig2, [(order, NODES) for order in ORDERS], seed)
-    return Experiment("fig2", seed, flows, list(rows(FIG2, flows)))
+    runs = _run_all(run_fig2, [(order, NODES) for order in ORDERS], seed)
+    return Experiment("fig2", seed, runs, list(rows(FIG2, runs)))
 
 
 def flow(seed: int) -> Experiment:
     """Let flow control find the possible rate, and find it again after the limit is halved."""
     cases = [(order, nodes) for nodes in FLOW_NODES for order in FLOW_ORDERS]
-    flows = _run_all(run_flow, cases, seed)
-    return Experiment("flow", seed, flows, list(rows(FLOW, flows)))
+    runs = _run_all(run_flow, cases, seed)
+    return Experiment("flow", seed, runs, list(rows(FLOW, runs)))
 
 
 EXPERIMENTS = {"fig2": fig2, "flow": flow}
 
 
-def _run_all(run: Callable[..., Measurements], cases: list[tuple[str, int]], seed: int) -> Courses:
+def _run_all(run: Callable[..., Measurements], cases: list[tuple[str, int]], seed: int) -> Runs:
     """Run all cases in parallel, and return the measurements of each."""
     workers = min(len(cases), os.cpu_count() or 1, PROCESSES_MAX)
     # Workers ignore Ctrl-C. The command handles it, and lets started runs finish.
-    ignore = signal.signal, (signal.SIGINT, signal.SIG_IGN)
-    pool = ProcessPoolExecutor(workers, get_context("spawn"), *ignore)
+    pool = ProcessPoolExecutor(
+        workers,
+        mp_context=get_context("spawn"),
+        initializer=signal.signal,
+        initargs=(signal.SIGINT, signal.SIG_IGN),
+    )
     try:
-        running = {case: pool.submit(run, case[0], seed, nodes=case[1]) for case in cases}
+        running = {
+            (order, nodes): pool.submit(run, order, seed, nodes=nodes) for order, nodes in cases
+        }
         return {case: future.result() for case, future in running.items()}
     finally:
         pool.shutdown(cancel_futures=True)

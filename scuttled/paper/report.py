@@ -20,12 +20,11 @@ from scuttled.paper.experiments import (
     ORDERS,
     OVERLOAD_S,
     Experiment,
-    Measurements,
 )
 from scuttled.paper.spread import Findings
 
 HEADER = ["POINT", "ORDER", "NODES", "PAPER", "HERE", "RANGE", "RATIO"]
-NEAR = 0.2  # tolerance: the paper's values were read off its figures by eye
+TOLERANCE = 0.2  # the paper's values were read off its figures by eye
 
 
 def findings_of(experiment: Experiment) -> Findings:
@@ -36,35 +35,35 @@ def findings_of(experiment: Experiment) -> Findings:
     source = {"paper": experiment.name, "seed": experiment.seed}
     for row in experiment.rows:
         what, unit, *_ = row.point
-        named = {"point": what, "unit": unit, "order": row.order, "nodes": row.nodes}
-        figures = {"here": row.here, "low": row.low, "high": row.high, "ratio": row.ratio}
-        table.append([
-            what, row.order, f"{row.nodes}", _number(row.paper, unit), _number(row.here, unit),
-            f"{_number(row.low)}-{_number(row.high)}" if row.high > row.low else "",
-            "" if row.ratio is None else f"{row.ratio:.2f}",
-        ])  # fmt: skip
+        labels = {"point": what, "unit": unit, "order": row.order, "nodes": row.nodes}
+        values = {"here": row.here, "low": row.low, "high": row.high, "ratio": row.ratio}
+        paper = _format_number(row.paper, unit)
+        here = _format_number(row.here, unit)
+        span = f"{_format_number(row.low)}-{_format_number(row.high)}" if row.high > row.low else ""
+        ratio = "" if row.ratio is None else f"{row.ratio:.2f}"
+        table.append([what, row.order, f"{row.nodes}", paper, here, span, ratio])
         read_off = None if row.paper is None else f"{row.paper:g}"
-        exact = (None if value is None else f"{value:.3f}" for value in figures.values())
-        lines.append([*named.values(), read_off, *exact])
-        rounded = {name: value and round(value, 3) for name, value in figures.items()}
-        objects.append({**source, **named, "read_off": row.paper, **rounded})
+        formatted = (None if value is None else f"{value:.3f}" for value in values.values())
+        lines.append([*labels.values(), read_off, *formatted])
+        rounded = {name: value and round(value, 3) for name, value in values.items()}
+        objects.append({**source, **labels, "read_off": row.paper, **rounded})
     # A summary in one line.
     ratios = [row.ratio for row in experiment.rows if row.ratio is not None]
-    near = sum(abs(ratio - 1) <= NEAR for ratio in ratios)
+    near = sum(abs(ratio - 1) <= TOLERANCE for ratio in ratios)
     points = f"{near} of {len(ratios)} points of the paper's figure"
-    verdict = f"seed {experiment.seed}: {points} reproduced within {NEAR:.0%}; "
+    verdict = f"seed {experiment.seed}: {points} reproduced within {TOLERANCE:.0%}; "
     if experiment.name == "fig2":
-        ours, depth = (experiment.flows[o, NODES].peak_of_mean_s() for o in ("ours", "depth"))
-        less = f"{1 - ours / depth:.0%} below scuttle-depth's {depth:.1f} s"
-        verdict += f"peak staleness of our order {ours:.1f} s, {less}"
+        ours_s, depth_s = (experiment.runs[o, NODES].peak_of_mean_s() for o in ("ours", "depth"))
+        reduction = f"{1 - ours_s / depth_s:.0%} below scuttle-depth's {depth_s:.1f} s"
+        verdict += f"peak staleness of our order {ours_s:.1f} s, {reduction}"
     else:
-        rates = [fmean(course.rate[65:90]) * n for (_, n), course in experiment.flows.items()]
-        through = f"{min(rates):.0f} to {max(rates):.0f} updates/s through in total"
-        verdict += f"flow control lets {through}"
+        rates = [fmean(run.rate[65:90]) * n for (_, n), run in experiment.runs.items()]
+        throughput = f"{min(rates):.0f} to {max(rates):.0f} updates/s through in total"
+        verdict += f"flow control lets {throughput}"
     return Findings(HEADER, table, lines, [*objects, {**source, "verdict": verdict}], verdict)
 
 
-def _number(value: float | None, unit: str = "") -> str:
+def _format_number(value: float | None, unit: str = "") -> str:
     """Return a figure as text with at most three digits, or "" if there is none."""
     if value is None:
         return ""
@@ -100,10 +99,10 @@ SETTINGS: Any = {  # matplotlib's own type lists every setting
 
 def check_path(path: str) -> Path:
     """Return the path of a figure. Raises UsageError, before any work, if it is not SVG or PNG."""
-    found = Path(path)
-    if found.suffix.lower() not in FORMATS:
+    figure_path = Path(path)
+    if figure_path.suffix.lower() not in FORMATS:
         raise UsageError(f"unknown format of figure {path} (allowed: .svg, .png)")
-    return found
+    return figure_path
 
 
 def draw(experiment: Experiment, path: Path) -> None:
@@ -114,9 +113,9 @@ def draw(experiment: Experiment, path: Path) -> None:
             _draw_fig2(experiment, figure)
         else:
             _draw_flow(experiment, figure)
-        kind = path.suffix.lower()
+        suffix = path.suffix.lower()
         try:
-            figure.savefig(path, dpi=150, metadata={"Date": None} if kind == ".svg" else None)
+            figure.savefig(path, dpi=150, metadata={"Date": None} if suffix == ".svg" else None)
         except OSError as error:
             raise CantCreate(f"can't write {path}: {error.strerror or error}") from error
 
@@ -125,9 +124,9 @@ def _draw_fig2(experiment: Experiment, figure: Figure) -> None:
     """Draw staleness and the number of stale keys, one above the other."""
     ages, counts = figure.subplots(2, 1, sharex=True)
     for order in ORDERS:
-        course = experiment.flows[order, NODES]
-        _line(ages, order, [fmean(row) for row in course.age_s])
-        _line(counts, order, [fmean(row) for row in course.stale])
+        run = experiment.runs[order, NODES]
+        _draw_curve(ages, order, [fmean(row) for row in run.age_s])
+        _draw_curve(counts, order, [fmean(row) for row in run.stale])
     for axes in (ages, counts):
         axes.axvspan(*OVERLOAD_S, color="0.9", lw=0)
         axes.axvline(LIMITED_FROM_S, color="0.4", lw=0.8, ls=(0, (1, 2)))
@@ -153,9 +152,9 @@ def _draw_flow(experiment: Experiment, figure: Figure) -> None:
         rates = grid[0][column]
         ages = grid[1][column]
         for order in FLOW_ORDERS:
-            course: Measurements = experiment.flows[order, nodes]
-            _line(rates, order, course.rate)
-            _line(ages, order, [fmean(row) for row in course.age_s])
+            run = experiment.runs[order, nodes]
+            _draw_curve(rates, order, run.rate)
+            _draw_curve(ages, order, [fmean(row) for row in run.age_s])
         rates.set_title(f"{nodes} nodes", fontsize=9)
         ages.set_xlabel("time (s)")
         for axes in (rates, ages):
@@ -166,11 +165,11 @@ def _draw_flow(experiment: Experiment, figure: Figure) -> None:
     grid[0][0].set_ylabel("allowed rate (updates/s per node)")
     grid[1][0].set_ylabel("maximum staleness (s)")
     grid[0][1].legend(frameon=False, fontsize=8, loc="upper right")
-    message = "Flow control, messages of 100 updates, from 90 s on of 50: mean over nodes"
-    figure.suptitle(message, fontsize=10)
+    title = "Flow control, messages of 100 updates, from 90 s on of 50: mean over nodes"
+    figure.suptitle(title, fontsize=10)
 
 
-def _line(axes: Axes, order: str, values: list[float]) -> None:
+def _draw_curve(axes: Axes, order: str, values: list[float]) -> None:
     """Draw the curve of one order."""
     name, color, dashes = STYLES[order]
     width = 2.2 if order == "ours" else 1.3

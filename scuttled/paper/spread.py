@@ -29,7 +29,7 @@ from scuttled.replica.change import TEXT
 from scuttled.replica.hlc import Author
 from scuttled.replica.update import Instant, NodeId
 
-# --- findings, in each of the forms that a command's answer can have ---
+# --- findings, in each output format of the command ---
 
 
 @dataclass(frozen=True)
@@ -60,10 +60,10 @@ class Spread:
         self.nodes = nodes
         self.seed = seed
         self.rng = random.Random(seed)  # noqa: S311  (a simulation)
-        self.rounds: list[int] = []  # of each write, until all nodes had it
-        self.payload = 0  # number of updates in DELTAs
-        self.payload_bytes = 0
-        self.digest_bytes = 0  # size of the CLOCKs
+        self.rounds: list[int] = []  # for each write: the rounds until all nodes had it
+        self.updates_sent = 0  # number of updates in DELTAs
+        self.delta_bytes = 0  # size of the DELTAs
+        self.clock_bytes = 0  # size of the CLOCKs
         self._traffic = blake2b(digest_size=HASH_BYTES)  # all frames, in order
         self._now = Instant(0.0, EPOCH_MS)
         ids = (NodeId(number.to_bytes(8, "big")) for number in range(nodes))
@@ -86,13 +86,14 @@ class Spread:
     def _round(self, number: int) -> None:
         """Run one round: all nodes send before any of them receives."""
         self._now = Instant(float(number), EPOCH_MS + number * 1000)
-        drawn = []
-        for one in range(self.nodes):
-            other = self.rng.randrange(self.nodes - 1)
-            ends = self._meet(self.models[one], self.models[other + (other >= one)])
+        in_flight = []
+        for node in range(self.nodes):
+            drawn = self.rng.randrange(self.nodes - 1)
+            other = drawn + (drawn >= node)  # any node but this one
+            ends = self._open_session(self.models[node], self.models[other])
             for session, peer in (ends, ends[::-1]):
-                drawn += [(peer, delta) for delta in self._draw(session)]
-        for session, delta in drawn:
+                in_flight += [(peer, delta) for delta in self._outgoing_deltas(session)]
+        for session, delta in in_flight:
             received = session.receive_delta(delta, self._now)
             # Duplicates are not in the log.
             for _, _, source in session.model.log.entries(received.start, received.end):
@@ -100,25 +101,25 @@ class Spread:
                 if self._holders[source] == self.nodes:
                     self.rounds.append(number)
 
-    def _meet(self, one: Map, other: Map) -> tuple[Session, Session]:
+    def _open_session(self, caller: Map, callee: Map) -> tuple[Session, Session]:
         """Return the two ends of a new session, after both have sent their CLOCK."""
-        first = Session(one, SKEW_MS)
-        second = Session(other, SKEW_MS)
+        first = Session(caller, SKEW_MS)
+        second = Session(callee, SKEW_MS)
         clocks = first.start_round(), second.start_round()
-        self.digest_bytes += sum(map(self._sent, clocks))
+        self.clock_bytes += sum(map(self._record_sent, clocks))
         first.receive_clock(clocks[1])
         second.receive_clock(clocks[0])
         return first, second
 
-    def _draw(self, session: Session) -> Iterator[Delta]:
+    def _outgoing_deltas(self, session: Session) -> Iterator[Delta]:
         """Yield everything that one end of a session sends, and count it."""
         while (delta := session.next_delta(FRAME_BYTES, self._now)) is not None:
             assert isinstance(delta, Delta), "no node forgets deletions here, so none sends a RESET"
-            self.payload += sum(len(records) for _, records in delta.runs)
-            self.payload_bytes += self._sent(delta)
+            self.updates_sent += sum(len(records) for _, records in delta.runs)
+            self.delta_bytes += self._record_sent(delta)
             yield delta
 
-    def _sent(self, message: Message) -> int:
+    def _record_sent(self, message: Message) -> int:
         """Add a message to the hash of the traffic, and return its size."""
         frame = codec.encode(message)
         self._traffic.update(frame)
@@ -135,9 +136,9 @@ class Spread:
         """Return the results in all forms."""
         mean = fmean(self.rounds)
         last = max(self.rounds)
-        updates = self.payload / self.nodes  # received by a node on average; at least n - 1
-        update_bytes = round(self.payload_bytes / self.nodes)
-        clock_bytes = round(self.digest_bytes / self.nodes)
+        updates = self.updates_sent / self.nodes  # received by a node on average; at least n - 1
+        update_bytes = round(self.delta_bytes / self.nodes)
+        clock_bytes = round(self.clock_bytes / self.nodes)
         traffic = self._traffic.hexdigest()
         took = f"{last} rounds, each write in {mean:.1f} on average"
         verdict = (
@@ -172,6 +173,6 @@ def spread(nodes: int, seed: int) -> Spread:
     """Run the experiment. Raises UsageError if the number of nodes is out of range."""
     if not 2 <= nodes <= NODES_MAX:
         raise UsageError(f"invalid number of nodes {nodes} (allowed: 2 to {NODES_MAX})")
-    found = Spread(nodes, seed)
-    found.run()
-    return found
+    experiment = Spread(nodes, seed)
+    experiment.run()
+    return experiment

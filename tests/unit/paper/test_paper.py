@@ -159,4 +159,4 @@ def test_nodes_converge_in_as_many_rounds_as_rumours_take(nodes):
     assert len(found.rounds) == nodes
     assert abs(fmean(found.rounds) - found.theory_rounds) < 1
     assert max(found.rounds) <= found.theory_rounds + 4
-    assert nodes - 1 <= found.payload / nodes < 2 * (nodes - 1)
+    assert nodes - 1 <= found.updates_sent / nodes < 2 * (nodes - 1)
