@@ -35,7 +35,7 @@ class Counter(Slots):
 
     def to_json(self) -> int:
         """Return the sum over all sources."""
-        return sum(_number(slot) for slot in self.shown())
+        return sum(_sum_of(slot) for slot in self.shown())
 
     @operation
     def add(self, by: int = 1) -> int:
@@ -44,8 +44,8 @@ class Counter(Slots):
             raise UsageError(f"invalid number to add {by!r:.40}: expected a whole number")
         slot = _MARK + self.author.source
         now_ms = self.now_ms()
-        held = self.live(slot, now_ms)
-        total = by + (_number(held) if held is not None else 0)
+        current = self.live(slot, now_ms)
+        total = by + (_sum_of(current) if current is not None else 0)
         if abs(total) > TOTAL_MAX:
             raise DataError(
                 f"adding {by} makes the total of this node {total} (at most {TOTAL_MAX})"
@@ -59,7 +59,7 @@ class Counter(Slots):
         return self.to_json()
 
 
-def _number(slot: Slot) -> int:
+def _sum_of(slot: Slot) -> int:
     """Return the sum of one source, or 0 if a peer sent something invalid."""
     try:
         number = json.loads(slot.payload)

@@ -16,18 +16,18 @@ from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, plain_value
 from scuttled.replica.change import DELETED, SLOT_BYTES_MAX, Slot
 
-_BETWEEN = b"\0"
+_SEPARATOR = b"\0"
 
 
 def field_slot(row: object, field: object) -> bytes:
     """Return the slot of a field. Raises UsageError or DataError if a name is not valid."""
-    slot = _name(row, "row") + _BETWEEN + _name(field, "field")
+    slot = _encode_name(row, "row") + _SEPARATOR + _encode_name(field, "field")
     if len(slot) > SLOT_BYTES_MAX:
         raise DataError(f"row and field of {len(slot)} bytes, at most {SLOT_BYTES_MAX}")
     return slot
 
 
-def _name(name: object, what: str) -> bytes:
+def _encode_name(name: object, what: str) -> bytes:
     """Return a row or field name as bytes. Raises UsageError or DataError if it is not valid."""
     if not isinstance(name, str):
         raise UsageError(f"{what} must be a string, not {type(name).__name__}")
@@ -35,7 +35,7 @@ def _name(name: object, what: str) -> bytes:
         data = name.encode()
     except UnicodeEncodeError:
         raise DataError(f"{what} {name!r:.80} is not UTF-8") from None
-    if not data or _BETWEEN in data:
+    if not data or _SEPARATOR in data:
         raise DataError(f"invalid {what} {name!r:.80}: it must not be empty or contain NUL")
     return data
 
@@ -49,39 +49,39 @@ class Doc(Groups):
     def check_slot(self, slot: bytes) -> None:
         """Check that the slot has a row and a field. Raises RemoteProtocolError if not."""
         super().check_slot(slot)
-        if len(parts := slot.split(_BETWEEN)) != 2 or not all(parts):
+        if len(parts := slot.split(_SEPARATOR)) != 2 or not all(parts):
             raise RemoteProtocolError(f"invalid field {slot!r:.60}: expected row, NUL and field")
 
     def group(self, slot: bytes) -> bytes:
         """Return the row of a slot."""
-        return slot.partition(_BETWEEN)[0]
+        return slot.partition(_SEPARATOR)[0]
 
     def label(self, slot: Slot) -> bytes:
         """Return `row/field`. The pattern `ROW/` therefore matches all fields of a row."""
-        return slot.slot.replace(_BETWEEN, b"/")
+        return slot.slot.replace(_SEPARATOR, b"/")
 
     def find_label(self, label: bytes) -> Slot | None:
         """Return the field that a reader sees under that label, or None. Names may contain `/`."""
         if len(label) > SLOT_BYTES_MAX:
             return None
         now_ms = self.now_ms()
-        for at, char in enumerate(label):
+        for index, char in enumerate(label):
             if char == ord("/"):
-                found = self.live(label[:at] + _BETWEEN + label[at + 1 :], now_ms)
-                if found is not None:
-                    return found
+                slot = self.live(label[:index] + _SEPARATOR + label[index + 1 :], now_ms)
+                if slot is not None:
+                    return slot
         return None
 
     def to_json(self) -> dict[str, dict[str, Any]]:
         """Return the rows, as {row: {field: value}}."""
-        return {row.decode(): self._row(row) for row in self.groups()}
+        return {row.decode(): self._fields_of(row) for row in self.groups()}
 
-    def _row(self, row: bytes) -> dict[str, Any]:
+    def _fields_of(self, row: bytes) -> dict[str, Any]:
         fields: dict[str, Any] = {}
         for slot in self.filled(row):
-            found = self.lookup(slot)
-            assert found is not None
-            fields[slot.partition(_BETWEEN)[2].decode()] = plain_value(found)
+            entry = self.lookup(slot)
+            assert entry is not None
+            fields[slot.partition(_SEPARATOR)[2].decode()] = plain_value(entry)
         return fields
 
     @operation
@@ -89,10 +89,12 @@ class Doc(Groups):
         """Set fields of a row, which is created if needed; null deletes one. Returns the row."""
         if not isinstance(fields, dict) or not fields:
             raise UsageError(f"invalid fields {fields!r:.60}: expected a non-empty JSON object")
-        packed = [
-            (field_slot(row, field), *((DELETED, b"") if value is None else pack(value)))
-            for field, value in fields.items()
-        ]
+        # Check all fields first, so that an invalid one changes nothing.
+        packed = []
+        for field, value in fields.items():
+            slot = field_slot(row, field)
+            kind, payload = (DELETED, b"") if value is None else pack(value)
+            packed.append((slot, kind, payload))
         now_ms = self.now_ms()
         for slot, kind, payload in packed:
             if kind != DELETED or self.live(slot, now_ms) is not None:
@@ -107,18 +109,18 @@ class Doc(Groups):
     @freeing
     def remove(self, row: str) -> bool:
         """Remove a row with all its fields. Returns whether it existed."""
-        return self.empty(_name(row, "row"))
+        return self.empty(_encode_name(row, "row"))
 
     @reading
     def row(self, row: str) -> dict[str, Any] | None:
         """Return the fields of a row, or null if it does not exist."""
-        return self._row(_name(row, "row")) or None
+        return self._fields_of(_encode_name(row, "row")) or None
 
     @reading
     def field(self, row: str, field: str) -> Any:
         """Return the value of a field, or null if it does not exist."""
-        found = self.live(field_slot(row, field), self.now_ms())
-        return None if found is None else plain_value(found)
+        slot = self.live(field_slot(row, field), self.now_ms())
+        return None if slot is None else plain_value(slot)
 
     @reading
     def rows(self) -> list[str]:
@@ -128,16 +130,19 @@ class Doc(Groups):
     @reading
     def find(self, field: str, value: Any) -> list[str]:
         """Return the rows in which a field has this value (npm crdt: Set)."""
-        _name(field, "field")
-        return [row for row, fields in self.to_json().items() if _same(fields.get(field), value)]
+        _encode_name(field, "field")
+        return [
+            row for row, fields in self.to_json().items() if _json_equal(fields.get(field), value)
+        ]
 
     @reading
     def sort(self, field: str) -> list[str]:
         """Return the rows that have a field, sorted by its value (npm crdt: Seq)."""
-        _name(field, "field")
-        having = [(fields[field], row) for row, fields in self.to_json().items() if field in fields]
-        numbers = [pair for pair in having if type(pair[0]) in (int, float)]
-        others = [(str(value), row) for value, row in having if type(value) not in (int, float)]
+        _encode_name(field, "field")
+        pairs = [(fields[field], row) for row, fields in self.to_json().items() if field in fields]
+        # Numbers come first. All other values follow, compared as text.
+        numbers = [pair for pair in pairs if type(pair[0]) in (int, float)]
+        others = [(str(value), row) for value, row in pairs if type(value) not in (int, float)]
         return [row for _, row in sorted(numbers)] + [row for _, row in sorted(others)]
 
     @reading
@@ -146,7 +151,7 @@ class Doc(Groups):
         return len(self.groups())
 
 
-def _same(held: Any, value: Any) -> bool:
+def _json_equal(stored: Any, value: Any) -> bool:
     """Return True if both are equal JSON values of the same type: 1 is neither 1.0 nor true."""
-    alike = type(held) is type(value) or (isinstance(held, str) and isinstance(value, str))
-    return held is not None and alike and held == value
+    same_type = type(stored) is type(value) or (isinstance(stored, str) and isinstance(value, str))
+    return stored is not None and same_type and stored == value

@@ -1,6 +1,6 @@
 """Entries of logs and events. Each has its own slot, and they are sorted by rank.
 
-    slot:  | "." | timestamp u64 BE | source 12 bytes |       of the moment the entry was made
+    slot:  | "." | timestamp u64 BE | source 12 bytes |       when the entry was made, and by whom
 
 The slot begins with a dot because slots that begin with NUL are internal. Sorting the slots sorts
 the entries by rank, and the name of an entry never changes.
@@ -97,8 +97,8 @@ class Entries(Slots):
             slot = _slot_of(label.rpartition(b"/")[2].decode())
         except (DataError, UnicodeDecodeError):
             return None
-        found = self.live(slot, self.now_ms())
-        return found if found is not None and self.label(found) == label else None
+        entry = self.live(slot, self.now_ms())
+        return entry if entry is not None and self.label(entry) == label else None
 
 
 def _slot_of(name: str) -> bytes:

@@ -1,12 +1,12 @@
-"""Events that every node receives (npm ReliableEventEmitter): once per listener, whatever happens.
+"""Events that every listener on every node receives exactly once (npm ReliableEventEmitter).
 
     payload:  | kind u8 | length of name u16 BE | name | payload of the event |
 
 A listener's cursor is a clock (replica/subscription), so it is valid on every node. An event that
-is imported into another cluster gets a new source there and keeps the name of its entry, which
-holds the first source and time. So a listener with a cursor of the old cluster skips the events
-that it has processed. One that starts with new events only has its start time in the clock, for
-ANY_SOURCE.
+is imported into another cluster gets a new source there. But it keeps the name of its entry, which
+holds the original source and time, so a listener with a cursor of the old cluster still skips the
+events that it has processed. A listener that wants only new events has its start time in its clock,
+under ANY_SOURCE.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -16,7 +16,7 @@ from scuttled.errors import DataError, UsageError
 from scuttled.models.entries import Entries, entry_name, made_at, made_by
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, unpack
-from scuttled.replica.change import BYTES, KINDS, Slot
+from scuttled.replica.change import BYTES, KIND_NUMBERS, KINDS, Slot
 from scuttled.replica.slots import Slots
 from scuttled.replica.subscription import Follower
 from scuttled.replica.update import SOURCE_BYTES, Source, parse_source, source_text
@@ -30,7 +30,7 @@ SCAN_ENTRIES_MAX = 1000  # events that are examined in one call
 ANY_SOURCE = Source(bytes(SOURCE_BYTES))
 
 
-class Heard(NamedTuple):
+class Event(NamedTuple):
     """An event that a listener returned."""
 
     name: str
@@ -40,10 +40,7 @@ class Heard(NamedTuple):
 
 
 def read_event(slot: Slot) -> tuple[str, str, bytes]:
-    """Return name, kind and payload of an event. Never fails, even if a peer sent an invalid one.
-
-    payload of the slot:  | kind u8 | length of name u16 BE | name | payload of the event |
-    """
+    """Return name, kind and payload of an event. Never fails, even for an invalid one."""
     data = slot.payload
     end = 3 + int.from_bytes(data[1:3], "big")
     kind = KINDS.get(data[0] if data else 0, "bytes")
@@ -75,7 +72,7 @@ class Listener:
         """Return True if `events` may yield something. Cheap."""
         return self._follower.has_news()
 
-    def events(self) -> Iterator[Heard]:
+    def events(self) -> Iterator[Event]:
         """Yield the next events, by rank. May yield none although `has_news`.
 
         An event counts as processed once it is yielded.
@@ -86,14 +83,17 @@ class Listener:
             if slot is None:
                 return
             # Skip events that were removed or have expired.
-            if self.model.is_shown(slot, now_ms) and not self._knows(slot):
-                event = Heard(*read_event(slot), slot)
+            if self.model.is_shown(slot, now_ms) and not self._is_known_copy(slot):
+                event = Event(*read_event(slot), slot)
                 if not self._names or event.name in self._names:
                     yield event
 
-    def _knows(self, slot: Slot) -> bool:
-        """Return True for an event that was written again, after a RESET or by an import, if this
-        listener has processed the original, or started after it was emitted."""
+    def _is_known_copy(self, slot: Slot) -> bool:
+        """Return True if this is a copy of an event that the listener must not report.
+
+        A RESET or an import writes events again under another source. A copy is skipped if the
+        listener has processed the original, or started after it was emitted.
+        """
         author = made_by(slot)
         known = max(self.heard.get(author, 0), self.heard.get(ANY_SOURCE, 0))
         return slot.source != author and known >= made_at(slot)
@@ -105,17 +105,17 @@ class Listener:
 
 def read_cursor(text: str) -> dict[Source, int]:
     """Return the clock that a cursor contains. Raises UsageError if the text is not a cursor."""
-    heard: dict[Source, int] = {}
+    clock: dict[Source, int] = {}
     try:
         for part in text.split(",") if text else ():
             name, _, time = part.partition("=")
             source = parse_source(name)
             if source is None or not 0 <= int(time) < 2**63 or str(int(time)) != time:
                 raise ValueError
-            heard[source] = int(time)
+            clock[source] = int(time)
     except ValueError:
         raise UsageError(f"invalid event cursor '{text:.80}'") from None
-    return heard
+    return clock
 
 
 # --- the model ---
@@ -137,7 +137,7 @@ def check_name(name: object) -> bytes:
 
 
 def event_payload(name: object, kind: int, payload: bytes) -> bytes:
-    """Return the payload of an event's slot. Raises UsageError or DataError at an invalid name."""
+    """Return the payload of an event's slot. Raises UsageError or DataError for an invalid name."""
     data = check_name(name)
     return bytes((kind,)) + len(data).to_bytes(2, "big") + data + payload
 
@@ -163,17 +163,16 @@ class Events(Entries):
 
     def to_json(self) -> list[dict[str, Any]]:
         """Return the events, oldest first."""
-        return [self._plain(slot) for slot in self.shown()]
+        return [self._event_json(slot) for slot in self.shown()]
 
     def to_export(self) -> list[dict[str, Any]]:
         """Return the events with the names of their entries, by which listeners skip known ones."""
-        return [{**self._plain(slot), "entry": entry_name(slot.slot)} for slot in self.shown()]
+        return [{**self._event_json(slot), "entry": entry_name(slot.slot)} for slot in self.shown()]
 
-    def _plain(self, slot: Slot) -> dict[str, Any]:
+    def _event_json(self, slot: Slot) -> dict[str, Any]:
         """Return an event as JSON."""
         name, kind, payload = read_event(slot)
-        number = next((n for n, known in KINDS.items() if known == kind), BYTES)
-        return {"name": name, "payload": unpack(number, payload)}
+        return {"name": name, "payload": unpack(KIND_NUMBERS[kind], payload)}
 
     def listen(
         self,
@@ -191,29 +190,29 @@ class Events(Entries):
         where the event came in, after all other events were reported. That event is not repeated.
         """
         listener = Listener(self, names, heard)
-        telling = False
+        is_dispatching = False
 
-        def tell() -> None:
-            nonlocal telling
-            if telling:
+        def dispatch() -> None:
+            nonlocal is_dispatching
+            if is_dispatching:  # a callback has emitted an event, which the loop below will report
                 return
-            telling = True
+            is_dispatching = True
             errors: list[Exception] = []
             try:
                 while listener.has_news():
                     for event in listener.events():
-                        told = self._plain(event.slot)
+                        decoded = self._event_json(event.slot)
                         try:
-                            callback(told["name"], told["payload"])
+                            callback(decoded["name"], decoded["payload"])
                         except Exception as error:
                             errors.append(error)
             finally:
-                telling = False
+                is_dispatching = False
             if errors:
                 raise errors[0]
 
-        tell()  # before it is registered: if this raises, the caller has no listener to close
-        listener.close = self.observed.readers.add(tell).close
+        dispatch()  # before it is registered: if this raises, the caller has no listener to close
+        listener.close = self.observed.readers.add(dispatch).close
         return listener
 
     @operation

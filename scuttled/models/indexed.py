@@ -16,10 +16,10 @@ class Indexed(Slots):
     def __init__(self, name: str = "default", author: Author | None = None) -> None:
         super().__init__(name, author)
         # Position in the log up to which the index is up to date.
-        self._read = 0
+        self._indexed_end = 0
 
     @abstractmethod
-    def _learn(self, slot: Slot) -> None:
+    def _index_change(self, slot: Slot) -> None:
         """Update the index with one change, which may be a deletion."""
 
     @abstractmethod
@@ -29,16 +29,16 @@ class Indexed(Slots):
     def _apply_clear(self) -> None:
         super()._apply_clear()
         self._clear_index()
-        self._read = 0
+        self._indexed_end = 0
 
-    def _follow(self) -> None:
+    def _refresh_index(self) -> None:
         """Update the index with all new entries of the log."""
-        if self.log.forgotten >= self._read:  # a deletion was collected before it was read
+        if self.log.forgotten >= self._indexed_end:  # a deletion was collected before it was read
             self._clear_index()
-            self._read = 0
-        start, self._read = self._read, self.log.end
+            self._indexed_end = 0
+        start, self._indexed_end = self._indexed_end, self.log.end
         for _, record, source in self.log.entries(start):
-            self._learn(parse(record, source))
+            self._index_change(parse(record, source))
 
 
 class Groups(Indexed):
@@ -55,14 +55,14 @@ class Groups(Indexed):
 
     def filled(self, group: bytes) -> list[bytes]:
         """Return the slots of a group that have a value, sorted."""
-        self._follow()
+        self._refresh_index()
         now_ms = self.now_ms()
         slots = self._groups.get(group, ())
         return sorted(slot for slot in slots if self.live(slot, now_ms) is not None)
 
     def groups(self) -> list[bytes]:
         """Return the groups that have a value, sorted."""
-        self._follow()
+        self._refresh_index()
         if self._expiries or self._expired:
             return sorted(group for group in self._groups if self.filled(group))
         return sorted(self._groups)
@@ -77,7 +77,7 @@ class Groups(Indexed):
     def _clear_index(self) -> None:
         self._groups.clear()
 
-    def _learn(self, slot: Slot) -> None:
+    def _index_change(self, slot: Slot) -> None:
         if slot.kind == OWN:
             return
         group = self.group(slot.slot)

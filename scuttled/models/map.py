@@ -32,7 +32,7 @@ def key_slot(key: object) -> bytes:
     return slot
 
 
-_NONE = object()  # equals no value
+_MISSING = object()  # equals no value
 
 
 class _Branch(dict[str, Any]):
@@ -79,7 +79,7 @@ class Map(Slots, MutableMapping[str, Any]):
         return self.fill(slot, DELETED, b"", wall_ms)
 
     def discard_all(self, keys: Iterable[str], wall_ms: int) -> int:
-        """Delete many keys, for less than half the cost. Returns how many existed."""
+        """Delete many keys, at under half the cost of `discard`. Returns how many existed."""
         slots = dict.fromkeys(map(key_slot, keys))
         changes = [make_change(slot, DELETED) for slot in slots if self.live(slot, wall_ms)]
         if changes:
@@ -116,10 +116,10 @@ class Map(Slots, MutableMapping[str, Any]):
 
     def __getitem__(self, key: str) -> Any:
         """Return the value of a key. Raises KeyError if it does not exist."""
-        found = self._find(key)
-        if found is None:
+        slot = self._find(key)
+        if slot is None:
             raise KeyError(key)
-        return plain_value(found)
+        return plain_value(slot)
 
     def __setitem__(self, key: str, value: Any) -> None:
         """Set a key. Raises UsageError or DataError if key or value are not valid."""
@@ -159,8 +159,11 @@ class Map(Slots, MutableMapping[str, Any]):
         self, other: Mapping[str, Any] | Iterable[tuple[str, Any]] = (), /, **more: Any
     ) -> None:
         """Set many keys. Raises UsageError or DataError if one is not valid, and sets none then."""
-        wanted = {**dict(other), **more}
-        packed = [(key, *pack(value)) for key, value in wanted.items() if key_slot(key)]
+        items = {**dict(other), **more}
+        packed = []
+        for key, value in items.items():
+            key_slot(key)  # raises if the key is not valid
+            packed.append((key, *pack(value)))
         for key, kind, data in packed:
             self.put(key, kind, data, self.now_ms())
 
@@ -176,8 +179,8 @@ class Map(Slots, MutableMapping[str, Any]):
     @reading
     def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a key, or the default (null) if it does not exist."""
-        found = self.find(key, self.now_ms())
-        return default if found is None else plain_value(found)
+        slot = self.find(key, self.now_ms())
+        return default if slot is None else plain_value(slot)
 
     @operation
     def set(self, key: str, value: Any, ttl_ms: int = 0) -> str:
@@ -200,43 +203,48 @@ class Map(Slots, MutableMapping[str, Any]):
         """
         root: dict[str, Any] = {}
         for key, value in self._below(path).items():
-            *way, name = key[len(path.rstrip("/")) :].strip("/").split("/")
-            at = root
-            for step in way:
-                if not isinstance(inner := at.get(step), _Branch):
-                    inner = at[step] = _Branch({} if step not in at else {"": inner})
-                at = inner
-            if isinstance(at.get(name), _Branch):
-                at[name][""] = value
+            *parents, name = key[len(path.rstrip("/")) :].strip("/").split("/")
+            branch = root
+            for parent in parents:
+                if parent not in branch:
+                    branch[parent] = _Branch()
+                elif not isinstance(branch[parent], _Branch):
+                    branch[parent] = _Branch({"": branch[parent]})
+                branch = branch[parent]
+            if isinstance(branch.get(name), _Branch):
+                branch[name][""] = value
             else:
-                at[name] = value
+                branch[name] = value
         return root.get("") if set(root) == {""} else root or None
 
     @operation
     def plant(self, path: str, tree: Any) -> int:
         """Replace everything at a path by nested objects. Returns the number of changed keys."""
-        held = self._below(path)
+        current = self._below(path)
         wanted = dict(_leaves(path.rstrip("/"), tree))
+        # Check all keys and values first, so that an invalid one changes nothing.
         for key in wanted:
             key_slot(key)
-        changed = {key: value for key, value in wanted.items() if held.get(key, _NONE) != value}
+        changed = {
+            key: value for key, value in wanted.items() if current.get(key, _MISSING) != value
+        }
         packed = {key: pack(value) for key, value in changed.items()}
-        gone = [key for key in held if key not in wanted]
+        removed = [key for key in current if key not in wanted]
         for key, (kind, data) in packed.items():
             self.put(key, kind, data, self.now_ms())
-        for key in gone:
+        for key in removed:
             self.discard(key, self.now_ms())
-        return len(packed) + len(gone)
+        return len(packed) + len(removed)
 
     def _below(self, path: str) -> dict[str, Any]:
         """Return the keys at a path and below it, sorted, with their values."""
         if not isinstance(path, str):
             raise UsageError(f"path must be a string, not {type(path).__name__}")
-        at = path.rstrip("/").encode("utf-8", "surrogateescape")
+        prefix = path.rstrip("/").encode("utf-8", "surrogateescape")
         return {
             self.label(slot).decode(): plain_value(slot)
             for slot in self.shown()
-            if not at or (self.label(slot) + b"/").startswith(at + b"/")
+            if not prefix or (self.label(slot) + b"/").startswith(prefix + b"/")
         }
 
     @reading

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 # Methods of the base class that data types are meant to override.
-DEFINED_BY_TYPES = {
+OVERRIDABLE = {
     *("history", "apply_update", "to_json", "whole", "told"),
     *("label", "value", "is_gone", "find_label", "check_slot"),
 }
@@ -23,7 +23,7 @@ class Operation(NamedTuple):
 
     name: str
     args: tuple[str, ...]
-    least: int  # the number of required arguments
+    args_min: int  # the number of required arguments
     words: str  # the first line of the docstring, which `scuttled model` shows
     writes: bool
     frees: bool
@@ -53,21 +53,21 @@ def is_operation(member: object) -> bool:
 
 
 @cache
-def keep_apart(data_type: type[T]) -> type[T]:
+def rename_clashing_operations(data_type: type[T]) -> type[T]:
     """Return a user's data type, changed so that its operations replace nothing of scuttled.
 
     For example, an operation `count` would replace the number of slots that the base class has
     under that name. It is renamed to `count_`, and can still be called as `count`. A method that
     data types are meant to override stays if it takes the right number of arguments.
     """
-    ours = next(kind for kind in data_type.__mro__ if kind.__module__.startswith("scuttled."))
-    apart: dict[str, object] = {}
+    base = next(cls for cls in data_type.__mro__ if cls.__module__.startswith("scuttled."))
+    members: dict[str, object] = {}
     for name, method in inspect.getmembers(data_type, is_operation):
-        replaced = inspect.getattr_static(ours, name, method)
-        is_override = name in DEFINED_BY_TYPES and _arity(replaced) == _arity(method)
-        if not is_operation(replaced) and not is_override:
-            apart |= {name: replaced, f"{name}_": method}
-    return type(data_type.__name__, (data_type,), apart) if apart else data_type
+        inherited = inspect.getattr_static(base, name, method)
+        is_override = name in OVERRIDABLE and _arity(inherited) == _arity(method)
+        if not is_operation(inherited) and not is_override:
+            members |= {name: inherited, f"{name}_": method}
+    return type(data_type.__name__, (data_type,), members) if members else data_type
 
 
 def _arity(member: object) -> int:
@@ -78,17 +78,17 @@ def _arity(member: object) -> int:
 @cache
 def operations(data_type: type) -> dict[str, Operation]:
     """Return the operations of a data type, sorted by name."""
-    found = {}
+    by_name = {}
     for name, method in inspect.getmembers(data_type, is_operation):
         parameters = list(inspect.signature(method).parameters.values())[1:]
-        least = sum(parameter.default is parameter.empty for parameter in parameters)
-        message = (inspect.getdoc(method) or "").partition("\n")[0]
+        args_min = sum(parameter.default is parameter.empty for parameter in parameters)
+        summary = (inspect.getdoc(method) or "").partition("\n")[0]
         writes = not getattr(method, "is_reading", False)
-        called = name.rstrip("_")  # the underscore avoids a name of the base class
+        public_name = name.rstrip("_")  # the underscore avoids a name of the base class
         args = tuple(parameter.name for parameter in parameters)
         frees = getattr(method, "is_freeing", False)
-        found[called] = Operation(called, args, least, message, writes, frees)
-    return found
+        by_name[public_name] = Operation(public_name, args, args_min, summary, writes, frees)
+    return by_name
 
 
 def call(model: Any, name: str, args: Iterable[Any]) -> Any:
@@ -100,11 +100,11 @@ def call(model: Any, name: str, args: Iterable[Any]) -> Any:
         )
     op = known[name]
     given = list(args)
-    if not op.least <= len(given) <= len(op.args):
+    if not op.args_min <= len(given) <= len(op.args):
         raise UsageError(
             f"{name} takes {' '.join(op.args) or 'nothing'}, not {len(given)} arguments"
         )
     # Look it up in the class: instances have fields, such as `log`, that hide methods.
-    kind = type(model)
-    method = getattr(kind, f"{name}_", None) or getattr(kind, name)
+    cls = type(model)
+    method = getattr(cls, f"{name}_", None) or getattr(cls, name)
     return method(model, *given)

@@ -52,14 +52,14 @@ def check_values(kind: object, values: Sequence[Any]) -> list[tuple[int, bytes]]
     Most are valid bytes, and those are checked together, in a fifth of the time.
     """
     try:
-        whole = b"\n".join(values)
+        joined = b"\n".join(values)  # raises TypeError unless all are bytes
         if kind == "text":
-            whole.decode()
+            joined.decode()
         if kind in ("text", "bytes") and max(map(len, values), default=0) <= VALUE_BYTES_MAX:
             number = KIND_NUMBERS[kind]
             return [(number, value) for value in values]
     except (TypeError, UnicodeDecodeError):
-        pass
+        pass  # check them one by one
     return [check_value(kind, value) for value in values]
 
 
@@ -103,9 +103,9 @@ class _Opaque(str):
     payload: bytes
 
     def __new__(cls, payload: bytes) -> "_Opaque":
-        made = super().__new__(cls, payload.decode("utf-8", "backslashreplace"))
-        made.payload = payload
-        return made
+        text = super().__new__(cls, payload.decode("utf-8", "backslashreplace"))
+        text.payload = payload
+        return text
 
 
 class _JsonText(str):
@@ -125,25 +125,27 @@ def _looks_wrapped(value: object) -> bool:
     return isinstance(value, dict) and ("value_b64" in value or {"kind", "value"} <= value.keys())
 
 
-def exact(told: Any, *, kinds: bool = True) -> Any:
+def exact(data: Any, *, kinds: bool = True) -> Any:
     """Return values of a model or an operation in the exact form.
 
-    Without `kinds`, only bytes get a special form. Changes the lists and dicts of `told` in place,
+    Without `kinds`, only bytes get a special form. Changes the lists and dicts of `data` in place,
     and works at any depth of nesting.
     """
-    root = [told]
-    open_ones: list[Any] = [root]
-    while open_ones:
-        inside = open_ones.pop()
-        for at, value in inside.items() if isinstance(inside, dict) else enumerate(inside):
+    root = [data]
+    stack: list[Any] = [root]
+    while stack:
+        container = stack.pop()
+        for key, value in (
+            container.items() if isinstance(container, dict) else enumerate(container)
+        ):
             if isinstance(value, _Opaque):
-                inside[at] = {"value_b64": base64.b64encode(value.payload).decode()}
+                container[key] = {"value_b64": base64.b64encode(value.payload).decode()}
             elif isinstance(value, _JsonText):
-                inside[at] = {"kind": "json", "value": str(value)} if kinds else str(value)
+                container[key] = {"kind": "json", "value": str(value)} if kinds else str(value)
             elif isinstance(value, _JsonObject):
-                inside[at] = {"kind": "json", "value": dict(value)} if kinds else dict(value)
+                container[key] = {"kind": "json", "value": dict(value)} if kinds else dict(value)
             elif isinstance(value, list | dict):
-                open_ones.append(value)
+                stack.append(value)
     return root[0]
 
 

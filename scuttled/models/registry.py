@@ -4,7 +4,7 @@ To add one, write a module NAME.py here with a class `Name`. Add `name` to DATA_
 (client/rows.py), a sample write to OPERATIONS (simulation/workload.py), which most tests of data
 types use, a section to docs/data-types.md, and `Name` to scuttled/__init__.py, for programs.
 
-In a slot the latest write wins. If writes must be combined, give each source a slot of its own, as
+In a slot the latest write wins. If writes must be combined, give each source its own slot, as
 `counter` does. A payload comes from a peer and may be anything. Check it as `counter` does, or one
 invalid update breaks every program that reads the model (I8).
 """
@@ -16,7 +16,7 @@ from importlib import import_module
 from scuttled.client.rows import DATA_TYPES
 from scuttled.errors import ConfigError, DataError
 from scuttled.models.events import Events
-from scuttled.models.operations import keep_apart
+from scuttled.models.operations import rename_clashing_operations
 from scuttled.models.payload import exact
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import Scuttlebutt
@@ -36,18 +36,18 @@ def add_type(text: str) -> type[Scuttlebutt]:
     """
     module, _, name = text.partition(":")
     try:
-        found = getattr(import_module(module), name, None)
+        cls = getattr(import_module(module), name, None)
     except Exception as error:  # the import runs foreign code, which may raise anything
         raise ConfigError(f"data type {text}: {type(error).__name__}: {error}") from error
-    if not (isinstance(found, type) and issubclass(found, Scuttlebutt)):
+    if not (isinstance(cls, type) and issubclass(cls, Scuttlebutt)):
         raise ConfigError(f"data type {text}: no subclass of Scuttlebutt has that name")
-    data_type = getattr(found, "data_type", None)
+    data_type = getattr(cls, "data_type", None)
     if not isinstance(data_type, str) or not _NAME.fullmatch(data_type):
         raise ConfigError(f"data type {text}: invalid data_type {data_type!r:.60}: expected a name")
-    found = keep_apart(found)
-    if MODELS.setdefault(data_type, found) is not found:
+    cls = rename_clashing_operations(cls)
+    if MODELS.setdefault(data_type, cls) is not cls:
         raise ConfigError(f"data type {text}: type '{data_type}' already exists")
-    return found
+    return cls
 
 
 def check_name(name: str) -> None:
@@ -73,7 +73,7 @@ def whole(model: Scuttlebutt, *, kinds: bool = False) -> tuple[str, bytes]:
     """
     if type(model).whole is not Scuttlebutt.whole:  # the data type has its own form
         return model.whole()
-    # Half of a surrogate pair has no UTF-8 form, so it is written as its JSON escape.
     state = model.to_export() if kinds and isinstance(model, Events) else model.to_json()
     text = json.dumps(exact(state, kinds=kinds), ensure_ascii=False)
+    # Half of a surrogate pair has no UTF-8 form, so it is written as its JSON escape.
     return "json", text.encode(errors="backslashreplace")

@@ -59,16 +59,16 @@ class Runs:
     """Creates positions on one node, and remembers which runs it can continue."""
 
     def __init__(self) -> None:
-        # The latest runs that this node began, at most RUNS_MAX: the lowest and highest number in
-        # use, by the path to it. A run that was forgotten is not continued.
-        self._mine: dict[bytes, tuple[int, int]] = {}
+        # The lowest and highest number in use, by the path to the run. Holds the latest RUNS_MAX
+        # runs that this node began; older ones are not continued.
+        self._ranges: dict[bytes, tuple[int, int]] = {}
 
     def note(self, position: bytes) -> None:
         """Record that a position is in use."""
         head, number = _split(position)
-        if head in self._mine:
-            least, most = self._mine[head]
-            self._mine[head] = min(least, number), max(most, number)
+        if head in self._ranges:
+            lowest, highest = self._ranges[head]
+            self._ranges[head] = min(lowest, number), max(highest, number)
 
     def between(self, left: bytes | None, right: bytes | None, source: Source, time: int) -> bytes:
         """Return a new unique position between two neighbours. None is the edge of the list.
@@ -76,12 +76,12 @@ class Runs:
         `time` must be one at which `source` has begun no other run.
         """
         # Continue a run of this node if one of the neighbours is its first or last position.
-        for neighbour, ahead in ((left, False), (right, True)):
+        for neighbour, is_right in ((left, False), (right, True)):
             if neighbour is not None:
                 head, number = _split(neighbour)
-                least, most = self._mine.get(head, (0, 0))
-                if head in self._mine and number == (least if ahead else most):
-                    candidate = _join(head, number - 1 if ahead else number + 1)
+                lowest, highest = self._ranges.get(head, (0, 0))
+                if head in self._ranges and number == (lowest if is_right else highest):
+                    candidate = _join(head, number - 1 if is_right else number + 1)
                     if _lies_between(left, candidate, right) and 0 < number < 2 * _MIDDLE - 1:
                         self.note(candidate)
                         return candidate
@@ -94,9 +94,9 @@ class Runs:
         else:
             path = RIGHT
         head = path + blake2b(source + stamp(time), digest_size=RUN_BYTES).digest()
-        if len(self._mine) >= RUNS_MAX:
-            del self._mine[next(iter(self._mine))]
-        self._mine[head] = _MIDDLE, _MIDDLE
+        if len(self._ranges) >= RUNS_MAX:
+            del self._ranges[next(iter(self._ranges))]
+        self._ranges[head] = _MIDDLE, _MIDDLE
         return _join(head, _MIDDLE)
 
 
@@ -138,30 +138,35 @@ class _Difference(NamedTuple):
 def differences(old: list[str], new: list[str]) -> list[_Difference]:
     """Return how to change the lines `old` to `new`, in the order of the text.
 
-    Lines that occur once in both texts, in the same order, stay, and so do equal lines beside them
-    (the patience diff of Bram Cohen). The comparison of difflib takes seconds for a few thousand
-    lines, in which a daemon does nothing else.
+    Lines that occur once in both texts, in the same order, are anchors. They stay, and so do equal
+    lines next to them (the patience diff of Bram Cohen). difflib would block the daemon for
+    seconds on a few thousand lines.
     """
-    is_once = {line for line, count in Counter(old).items() if count == 1}
-    is_once &= {line for line, count in Counter(new).items() if count == 1}
-    places = {line: at for at, line in enumerate(old) if line in is_once}
-    # The longest ascending row of places. For each length: the lowest last place, and the row.
-    lasts: list[int] = []
-    rows: list[tuple[int, int, Any]] = []  # each ends with the row before it, or None
-    for at, line in enumerate(new):
-        if line in is_once:
-            length = bisect_left(lasts, places[line])
-            lasts[length : length + 1] = [places[line]]
-            rows[length : length + 1] = [(places[line], at, rows[length - 1] if length else None)]
-    staying = [(len(old), len(new))]
-    row = rows[-1] if rows else None
-    while row is not None:
-        place, at, row = row
-        staying.append((place, at))
+    unique = {line for line, count in Counter(old).items() if count == 1}
+    unique &= {line for line, count in Counter(new).items() if count == 1}
+    old_indexes = {line: index for index, line in enumerate(old) if line in unique}
 
-    found = []
+    # Find the longest chain of unique lines whose indexes in `old` rise (patience sorting). For
+    # each length, `tails` has the lowest index at which a chain ends, and `chains` has that chain
+    # as a linked list: (index in `old`, index in `new`, the rest of the chain or None).
+    tails: list[int] = []
+    chains: list[tuple[int, int, Any]] = []
+    for new_index, line in enumerate(new):
+        if line in unique:
+            length = bisect_left(tails, old_indexes[line])
+            previous = chains[length - 1] if length else None
+            tails[length : length + 1] = [old_indexes[line]]  # replaces or appends
+            chains[length : length + 1] = [(old_indexes[line], new_index, previous)]
+    anchors = [(len(old), len(new))]  # the end of both texts, then the chain from last to first
+    chain = chains[-1] if chains else None
+    while chain is not None:
+        old_index, new_index, chain = chain
+        anchors.append((old_index, new_index))
+
+    # What lies between two anchors differs, except for equal lines at its ends.
+    changes = []
     start = new_start = 0
-    for end, new_end in reversed(staying):
+    for end, new_end in reversed(anchors):
         stop, new_stop = end, new_end
         while start < stop and new_start < new_stop and old[start] == new[new_start]:
             start += 1
@@ -170,15 +175,15 @@ def differences(old: list[str], new: list[str]) -> list[_Difference]:
             stop -= 1
             new_stop -= 1
         if start < stop or new_start < new_stop:
-            found.append(_Difference(start, stop, new[new_start:new_stop]))
+            changes.append(_Difference(start, stop, new[new_start:new_stop]))
         start, new_start = end + 1, new_end + 1
-    return found
+    return changes
 
 
 # --- the list ---
 
 _VALUE = b"v"
-_PLACE = b"p"
+_MOVE = b"p"
 VALUES_MAX = 10_000  # per call of `insert`
 
 
@@ -194,91 +199,90 @@ class Sequence(Indexed):
         # The present position and the name of each element, in the order of the list.
         self._order: list[tuple[bytes, bytes]] = []
         # The present position of each element in the list, by its name.
-        self._place: dict[bytes, bytes] = {}
+        self._positions: dict[bytes, bytes] = {}
         # The position to which each element was moved, even if the element is deleted.
         self._moved: dict[bytes, bytes] = {}
 
     def check_slot(self, slot: bytes) -> None:
         """Check that the slot names a position. Raises RemoteProtocolError if not."""
-        if slot[:1] not in (_VALUE, _PLACE) or not is_position(slot[1:]):
+        if slot[:1] not in (_VALUE, _MOVE) or not is_position(slot[1:]):
             raise RemoteProtocolError(f"invalid element {slot!r:.60}: expected a position")
 
     def label(self, slot: Slot) -> bytes:
         """Return the position in digits that sort like the list. For a move, `>` is appended."""
         name = slot.slot[1:]
-        if slot.slot[:1] == _PLACE:
+        if slot.slot[:1] == _MOVE:
             return name.hex().encode() + b">"
-        self._follow()
-        return self._place.get(name, name).hex().encode()
+        self._refresh_index()
+        return self._positions.get(name, name).hex().encode()
 
     def value(self, slot: Slot) -> tuple[str, bytes]:
         """Return the value of an element. For a move, this is the new position in digits."""
-        if slot.slot[:1] == _PLACE:
+        if slot.slot[:1] == _MOVE:
             return "text", slot.payload.hex().encode()
         return super().value(slot)
 
     def to_json(self) -> list[Any]:
         """Return the values, in order."""
-        self._follow()
+        self._refresh_index()
         now_ms = self.now_ms()
-        found = (self.live(_VALUE + name, now_ms) for _, name in self._order)
-        return [plain_value(slot) for slot in found if slot is not None]
+        slots = (self.live(_VALUE + name, now_ms) for _, name in self._order)
+        return [plain_value(slot) for slot in slots if slot is not None]
 
     # --- the order, which is updated from the log when it is needed ---
 
     def _clear_index(self) -> None:
         self._order.clear()
-        self._place.clear()
+        self._positions.clear()
         self._moved.clear()
 
-    def _learn(self, slot: Slot) -> None:
+    def _index_change(self, slot: Slot) -> None:
         kind = slot.slot[:1]
         name = slot.slot[1:]
-        there = slot.kind != DELETED  # False if the element or its move was deleted
-        if kind == _PLACE:
-            moved = there and is_position(slot.payload)
-            if moved:
+        is_present = slot.kind != DELETED  # False if the element or its move was deleted
+        if kind == _MOVE:
+            if is_present and is_position(slot.payload):
                 self._moved[name] = slot.payload
                 self._runs.note(slot.payload)
             else:
                 self._moved.pop(name, None)
-            if name in self._place:
-                self._put_at(name, self._moved.get(name, name))
+            if name in self._positions:
+                self._set_position(name, self._moved.get(name, name))
         elif kind == _VALUE:
             self._runs.note(name)
-            self._put_at(name, self._moved.get(name, name) if there else None)
+            self._set_position(name, self._moved.get(name, name) if is_present else None)
 
-    def _put_at(self, name: bytes, place: bytes | None) -> None:
-        """Move an element to `place`, or remove it from the order if that is None."""
-        before = self._place.pop(name, None)
-        if before is not None:
-            del self._order[bisect_left(self._order, (before, name))]
-        if place is not None:
-            self._place[name] = place
-            insort(self._order, (place, name))
+    def _set_position(self, name: bytes, position: bytes | None) -> None:
+        """Move an element to `position`, or remove it from the order if that is None."""
+        old_position = self._positions.pop(name, None)
+        if old_position is not None:
+            del self._order[bisect_left(self._order, (old_position, name))]
+        if position is not None:
+            self._positions[name] = position
+            insort(self._order, (position, name))
 
     # --- operations ---
 
-    def _checked(self, index: object, most: int) -> int:
-        """Return an index as one from 0 to `most`. Negative ones count from the end.
+    def _resolve_index(self, index: object, index_max: int) -> int:
+        """Return an index as one from 0 to `index_max`. Negative ones count from the end.
 
         Raises UsageError if it is not a whole number, and DataError if it is out of range.
         """
         if type(index) is not int:
             raise UsageError(f"invalid index {index!r:.40}: expected a whole number")
         size = len(self._order)
-        found = index + size if index < 0 else index
-        if not 0 <= found <= most:
+        resolved = index + size if index < 0 else index
+        if not 0 <= resolved <= index_max:
             raise DataError(f"index {index} is out of range: the list has {size} elements")
-        return found
+        return resolved
 
-    def _value(self, name: bytes) -> Any:
+    def _value_of(self, name: bytes) -> Any:
         """Return the value of an element of the list."""
-        found = self.lookup(_VALUE + name)
-        assert found is not None
-        return plain_value(found)
+        slot = self.lookup(_VALUE + name)
+        assert slot is not None
+        return plain_value(slot)
 
-    def _fresh(self, at: int) -> bytes:
+    def _new_position(self, at: int) -> bytes:
         """Return a new position for an element at the index `at`.
 
         Raises DataError if the position is too long for a slot.
@@ -294,22 +298,19 @@ class Sequence(Indexed):
             )
         return position
 
-    def _put_in(self, at: int, packed: list[tuple[int, bytes]]) -> None:
-        """Insert values before the index `at`."""
-        for offset, (kind, payload) in enumerate(packed):
-            self.fill(_VALUE + self._fresh(at + offset), kind, payload, self.now_ms())
-            self._follow()
-
     @operation
     def insert(self, index: int, values: list[Any]) -> int:
         """Insert values before an index. Returns the number of values."""
-        self._follow()
+        self._refresh_index()
         if not isinstance(values, list) or len(values) > VALUES_MAX:
             raise UsageError(
                 f"invalid values {values!r:.60}: expected a list of at most {VALUES_MAX}"
             )
         packed = [pack(value) for value in values]
-        self._put_in(self._checked(index, len(self._order)), packed)
+        at = self._resolve_index(index, len(self._order))
+        for offset, (kind, payload) in enumerate(packed):
+            self.fill(_VALUE + self._new_position(at + offset), kind, payload, self.now_ms())
+            self._refresh_index()  # the next value needs this one as its neighbour
         return self.size()
 
     @operation
@@ -325,18 +326,18 @@ class Sequence(Indexed):
     @freeing
     def remove(self, index: int, count: int = 1) -> list[Any]:
         """Remove values from an index on. Returns them."""
-        self._follow()
+        self._refresh_index()
         if type(count) is not int or count < 1:
             raise UsageError(f"invalid count {count!r:.40}: expected a whole number from 1")
-        at = self._checked(index, len(self._order) - 1)
-        gone = []
+        at = self._resolve_index(index, len(self._order) - 1)
+        removed = []
         for _, name in self._order[at : at + count]:
-            gone.append(self._value(name))
+            removed.append(self._value_of(name))
             self.fill(_VALUE + name, DELETED, b"", self.now_ms())
-            if self.live(_PLACE + name, self.now_ms()) is not None:
-                self.fill(_PLACE + name, DELETED, b"", self.now_ms())
-        self._follow()
-        return gone
+            if self.live(_MOVE + name, self.now_ms()) is not None:
+                self.fill(_MOVE + name, DELETED, b"", self.now_ms())
+        self._refresh_index()
+        return removed
 
     @freeing
     def pop(self) -> Any:
@@ -352,20 +353,21 @@ class Sequence(Indexed):
     def set(self, index: int, value: Any) -> Any:
         """Replace the value at an index. Returns the old value."""
         old = self.get(index)
-        _, name = self._order[self._checked(index, len(self._order) - 1)]
+        _, name = self._order[self._resolve_index(index, len(self._order) - 1)]
         self.fill(_VALUE + name, *pack(value), self.now_ms())
         return old
 
     @operation
     def move(self, index: int, to: int) -> None:
         """Move a value to the index `to`."""
-        self._follow()
-        at = self._checked(index, len(self._order) - 1)
-        goal = self._checked(to, len(self._order) - 1)
-        if goal != at:
+        self._refresh_index()
+        at = self._resolve_index(index, len(self._order) - 1)
+        target = self._resolve_index(to, len(self._order) - 1)
+        if target != at:
             _, name = self._order[at]
-            place = self._fresh(goal + (goal > at))
-            self.fill(_PLACE + name, BYTES, place, self.now_ms())
+            # The element is still in the list, so a move to the right inserts one further on.
+            position = self._new_position(target + (target > at))
+            self.fill(_MOVE + name, BYTES, position, self.now_ms())
 
     @operation
     def text(self, new: str | None = None) -> str:
@@ -379,29 +381,29 @@ class Sequence(Indexed):
             lines = new.splitlines(keepends=True)
             for line in lines:
                 pack(line)  # check all lines first, so that an invalid one changes nothing
-            self._edit(differences([str(line) for line in self.items()], lines))
+            self._replace_lines(differences([str(line) for line in self.items()], lines))
         return "".join(str(line) for line in self.items())
 
-    def _edit(self, changes: list[_Difference]) -> None:
+    def _replace_lines(self, changes: list[_Difference]) -> None:
         """Replace lines of the text. Raises UsageError, without a change, if there are too many."""
         count = sum(len(change.lines) for change in changes)
         if count > VALUES_MAX:
             raise UsageError(f"too many new lines: {count} (at most {VALUES_MAX} at once)")
         # From the end, so that the indexes of earlier changes remain valid.
         for start, stop, lines in reversed(changes):
-            same = min(stop - start, len(lines))
-            if stop > start + same:
-                self.remove(start + same, stop - start - same)
-            if len(lines) > same:
-                self.insert(start + same, [*lines[same:]])
-            for offset in range(same):
+            replaced = min(stop - start, len(lines))
+            if stop > start + replaced:
+                self.remove(start + replaced, stop - start - replaced)
+            if len(lines) > replaced:
+                self.insert(start + replaced, lines[replaced:])
+            for offset in range(replaced):
                 self.set(start + offset, lines[offset])
 
     @reading
     def get(self, index: int) -> Any:
         """Return the value at an index."""
-        self._follow()
-        return self._value(self._order[self._checked(index, len(self._order) - 1)][1])
+        self._refresh_index()
+        return self._value_of(self._order[self._resolve_index(index, len(self._order) - 1)][1])
 
     @reading
     def items(self) -> list[Any]:
@@ -411,7 +413,7 @@ class Sequence(Indexed):
     @reading
     def size(self) -> int:
         """Return the number of values."""
-        self._follow()
+        self._refresh_index()
         return len(self._order)
 
 

@@ -18,7 +18,7 @@ from scuttled.models.payload import check_value
 from scuttled.replica.change import JSON, SLOT_BYTES_MAX, Slot
 from scuttled.strict_json import read_json
 
-TAG_BYTES = SLOT_BYTES - 1
+TAG_BYTES = SLOT_BYTES - 1  # timestamp and source: the slot of an entry without its dot
 ELEMENT_BYTES_MAX = SLOT_BYTES_MAX - TAG_BYTES
 
 
@@ -47,8 +47,9 @@ class Set(Groups):
 
     def label(self, slot: Slot) -> bytes:
         """Return the element: text as it is, anything else as JSON."""
-        element = _element(slot.slot)
-        return element.encode() if isinstance(element, str) else slot.slot[:-TAG_BYTES]
+        data = slot.slot[:-TAG_BYTES]
+        element = _decode_element(data)
+        return element.encode() if isinstance(element, str) else data
 
     def value(self, slot: Slot) -> tuple[str, bytes]:
         """Return the element as JSON."""
@@ -64,17 +65,17 @@ class Set(Groups):
 
     def to_json(self) -> list[Any]:
         """Return the elements."""
-        return [_element(element + bytes(TAG_BYTES)) for element in self.groups()]
+        return [_decode_element(element) for element in self.groups()]
 
     @operation
     def add(self, element: Any) -> bool:
         """Add an element. Returns whether it is new."""
         data = element_bytes(element)
         check_value("json", data)  # no NaN; `remove` accepts those that earlier versions stored
-        seen = self.empty(data)
+        existed = self.empty(data)  # the new addition replaces those that this node knows
         now_ms = self.now_ms()
         self.fill(data + fresh_slot(self.author, now_ms)[1:], JSON, b"", now_ms)
-        return not seen
+        return not existed
 
     @freeing
     def remove(self, element: Any) -> bool:
@@ -97,10 +98,10 @@ class Set(Groups):
         return len(self.groups())
 
 
-def _element(slot: bytes) -> Any:
-    """Return the element of a slot as a JSON value."""
+def _decode_element(data: bytes) -> Any:
+    """Return the JSON value that `element_bytes` encoded."""
     try:
-        return read_json(slot[:-TAG_BYTES])
+        return read_json(data)
     except (ValueError, RecursionError):
         # A peer sent invalid JSON: show it as text.
-        return slot[:-TAG_BYTES].decode("utf-8", "backslashreplace")
+        return data.decode("utf-8", "backslashreplace")

@@ -30,31 +30,35 @@ class Value(Entries):
             super()._accept(source, records)
         finally:
             if len(self._slots) > HISTORY_MAX:
-                self._release()
+                self._trim_history()
 
-    def _release(self) -> None:
-        """Drop the entries with the lowest rank, except for HISTORY_MAX."""
-        entries = [(slot, at) for slot, at in self._slots.items() if slot not in (CLEAR, OPTIONS)]
-        ranked = sorted((self.log.entry(at), slot, at) for slot, at in entries)
-        for (record, _), slot, at in ranked[: max(len(ranked) - HISTORY_MAX, 0)]:
+    def _trim_history(self) -> None:
+        """Drop all but the HISTORY_MAX entries with the highest rank."""
+        entries = [
+            (slot, position)
+            for slot, position in self._slots.items()
+            if slot not in (CLEAR, OPTIONS)
+        ]
+        ranked = sorted((self.log.entry(position), slot, position) for slot, position in entries)
+        for (record, _), slot, position in ranked[: max(len(ranked) - HISTORY_MAX, 0)]:
             del self._slots[slot]
-            self._free(slot, at, record)
+            self._free(slot, position, record)
 
     def newest_first(self) -> list[Slot]:
         """Return the present value, followed by earlier ones."""
-        entries = [parse(*self.log.entry(at)) for at in self._slots.values()]
+        entries = [parse(*self.log.entry(position)) for position in self._slots.values()]
         shown = [slot for slot in entries if self.is_shown(slot, self.now_ms())]
         return sorted(shown, key=lambda slot: (slot.timestamp, slot.source), reverse=True)
 
     def to_json(self) -> Any:
         """Return the value, or null if there is none."""
-        found = self.newest_first()
-        return plain_value(found[0]) if found else None
+        entries = self.newest_first()
+        return plain_value(entries[0]) if entries else None
 
     def whole(self) -> tuple[str, bytes]:
         """Return the value: its kind (text, bytes, json) and its bytes."""
-        found = self.newest_first()
-        return self.value(found[0]) if found else ("json", b"null")
+        entries = self.newest_first()
+        return self.value(entries[0]) if entries else ("json", b"null")
 
     @operation
     def set(self, value: Any) -> str:

@@ -50,7 +50,7 @@ class ControlTarget(Target):
         frames = [{"id": 90, "op": "model_create", "model": f"of-{kind}", "type": kind, **more}]
         for number in range(m.rng.randrange(1, 8)):
             op = m.rng.choice([*operations(MODELS[kind]).values()])
-            count = m.rng.randint(op.least, len(op.args)) if m.rng.random() < 0.9 else 4
+            count = m.rng.randint(op.args_min, len(op.args)) if m.rng.random() < 0.9 else 4
             args = [m.rng.choice(USUAL) for _ in range(count)]
             args = [m.tree(argument) if m.rng.random() < 0.3 else argument for argument in args]
             fields = {"op": "call", "model": f"of-{kind}", "operation": op.name, "args": args}

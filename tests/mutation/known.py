@@ -2,7 +2,7 @@
 
 # Each of these survived once. `--named` tries them again.
 NAMED = [
-    ("models/sequence.py", "self._fresh(goal + (goal > at))", "self._fresh(goal)"),
+    ("models/sequence.py", "_new_position(target + (target > at))", "_new_position(target)"),
     ("storage/flusher.py", "self._replaced_at_s = now.mono_s", "pass"),
     ("storage/flusher.py", "relays_unsaved and self.durability.is_saved():", "relays_unsaved:"),
     ("storage/flusher.py", "self.storage.unmark()", "pass"),

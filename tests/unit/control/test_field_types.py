@@ -204,7 +204,7 @@ def test_an_operation_of_a_model_takes_or_refuses_any_argument(data_type):
             for value in JSON_TYPES.values():
                 requests = requests_of_a_node()
                 requests.node.create("m", data_type)
-                args = ["a"] * max(op.least, at + 1)
+                args = ["a"] * max(op.args_min, at + 1)
                 args[at] = value
                 asked = {"op": "call", "model": "m", "operation": op.name, "args": args}
                 assert code_of(requests, asked) in (0, 1, 2, 65, 69), asked
