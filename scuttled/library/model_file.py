@@ -30,7 +30,7 @@ from scuttled.whole_file import replacing, sync_folder
 MAX_SKEW_MS = 60_000  # how far a timestamp may be ahead of this machine's clock (I9)
 DUMP_BYTES = 64 << 10  # size of the updates in one frame
 READ_BYTES = 256 << 10
-CHECK_BIT = 1 << 62  # set in every checksum, so that none is 0
+CHECKSUM_BIT = 1 << 62  # set in every checksum, so that none is 0
 
 
 class UncheckedFile(UserWarning):
@@ -58,16 +58,16 @@ def dump(model: Scuttlebutt) -> bytes:
         size += len(record)
     frames.append(codec.encode(Delta(model.name, 1, list(runs.items()), 0, None)))
     last = Delta(model.name, 1, [], 0, clock)
-    check = _check(blake2b(b"".join(frames)), last)
-    frames.append(codec.encode(last._replace(cursor=check)))
+    checksum = _checksum(blake2b(b"".join(frames)), last)
+    frames.append(codec.encode(last._replace(cursor=checksum)))
     return b"".join(frames)
 
 
-def _check(before: blake2b, last: Delta) -> int:
+def _checksum(prefix_hash: blake2b, last: Delta) -> int:
     """Return the checksum of a file: of everything before the last frame, and of that frame."""
-    whole = before.copy()
-    whole.update(codec.encode(last._replace(cursor=0)))
-    return int.from_bytes(whole.digest()[:8], "big") >> 2 | CHECK_BIT
+    file_hash = prefix_hash.copy()
+    file_hash.update(codec.encode(last._replace(cursor=0)))
+    return int.from_bytes(file_hash.digest()[:8], "big") >> 2 | CHECKSUM_BIT
 
 
 def save(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> None:
@@ -77,19 +77,19 @@ def save(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> None:
     returns.
     """
     if isinstance(file, str | os.PathLike):
-        write_whole(Path(file), dump(model), secrets.token_hex(4))
+        replace_file(Path(file), dump(model), secrets.token_hex(4))
     else:
         file.write(dump(model))
 
 
-def write_whole(path: Path, data: bytes, mark: str = "new") -> None:
+def replace_file(path: Path, data: bytes, suffix: str = "new") -> None:
     """Replace the content of a file. If an error occurs, the old content remains.
 
-    Two writers at a time need different `mark`s. With the same one, a writer removes what an
-    earlier one has left that was killed.
+    `suffix` ends the name of the temporary file. Concurrent writers need different ones. With a
+    fixed one, a writer removes the file that a killed writer has left behind.
     """
     path = path.resolve()  # if it is a symbolic link, replace its target
-    with replacing(path, path.with_name(f".{path.name}.{mark}")) as out:
+    with replacing(path, path.with_name(f".{path.name}.{suffix}")) as out:
         out.write(data)
     sync_folder(path.parent)
 
@@ -108,13 +108,14 @@ def load(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> int:
     if isinstance(file, str | os.PathLike):
         with Path(file).open("rb") as opened:
             return load(model, opened)
-    gathered = type(model)(model.name, Author(model.author.node_id, now_ms=wall_ms))
-    gathered.author.verifier = model.author.verifier
+    # Read into a scratch model first, so that an invalid file changes nothing.
+    scratch = type(model)(model.name, Author(model.author.node_id, now_ms=wall_ms))
+    scratch.author.verifier = model.author.verifier
     try:
-        _gather(gathered, file)
+        _read_into(scratch, file)
     except RemoteProtocolError as error:
         raise DataError(f"not a saved {model.data_type}: {error.message}") from None
-    if model.log.live and not model.clock.covers_all(gathered.floor.items()):
+    if model.log.live and not model.clock.covers_all(scratch.floor.items()):
         raise DataError(
             "the saved model no longer has all its deletions, which this model may have missed: "
             "load it into an empty one"
@@ -124,27 +125,27 @@ def load(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> int:
         # Versions without this limit may have written a file with too many sources. It can still be
         # loaded into an empty model, although that cannot be exchanged with peers.
         try:
-            check_together(model.clock, gathered.clock.copy_times(), model.name)
+            check_together(model.clock, scratch.clock.copy_times(), model.name)
         except TooManySources as error:
             message = f"can't merge the saved model: {error.message}: load it into an empty one"
             raise DataError(message) from None
-    model.floor.merge(gathered.floor.items())
-    before = model.log.end
-    held = [(update.source, [update.record]) for update in gathered.history(Clock())]
-    model.receive(held, _limit())
-    model.clock.merge(gathered.clock.items())
+    model.floor.merge(scratch.floor.items())
+    old_end = model.log.end
+    runs = [(update.source, [update.record]) for update in scratch.history(Clock())]
+    model.receive(runs, _latest_stamp())
+    model.clock.merge(scratch.clock.items())
     model.commit(())
-    return model.log.end - before
+    return model.log.end - old_end
 
 
-def _gather(model: Scuttlebutt, file: IO[bytes]) -> None:
+def _read_into(model: Scuttlebutt, file: IO[bytes]) -> None:
     """Read a file into an empty model. Raises RemoteProtocolError or DataError if invalid."""
-    before = blake2b()  # of all frames before the present one
-    whole = False  # True after the last frame
-    for number, body in enumerate(_frames(file)):
+    prefix_hash = blake2b()  # of all frames before the present one
+    is_complete = False  # True after the last frame
+    for number, body in enumerate(_read_frames(file)):
         frame = len(body).to_bytes(HEADER_BYTES, "big") + body
         message = codec.decode(body)
-        if whole:
+        if is_complete:
             raise DataError("unexpected data after the end of the saved model")
         if number == 0 and isinstance(message, ClockMessage):
             if message.data_type != model.data_type:
@@ -154,21 +155,21 @@ def _gather(model: Scuttlebutt, file: IO[bytes]) -> None:
             raise RemoteProtocolError(f"unexpected message {type(message).__name__}")
         else:
             if message.commit is not None:
-                whole = True
-                _verify(before, frame, message)
-            received = model.receive(message.runs, _limit())
+                is_complete = True
+                _verify_checksum(prefix_hash, frame, message)
+            received = model.receive(message.runs, _latest_stamp())
             if received.refused:
                 raise DataError(f"{received.refused} updates are stamped in the future")
             if received.doubted:
                 raise DataError(f"rejected updates: {', '.join(received.doubted)}")
             if message.commit is not None:
                 model.clock.merge(message.commit.items())
-        before.update(frame)
-    if not whole:
+        prefix_hash.update(frame)
+    if not is_complete:
         raise DataError("the file ends too early: the saved model is incomplete")
 
 
-def _verify(before: blake2b, frame: bytes, last: Delta) -> None:
+def _verify_checksum(prefix_hash: blake2b, frame: bytes, last: Delta) -> None:
     """Check that the file is as it was saved. Raises DataError, or warns if it has no checksum."""
     if last.cursor == 0:
         warnings.warn(
@@ -177,35 +178,35 @@ def _verify(before: blake2b, frame: bytes, last: Delta) -> None:
             UncheckedFile,
             stacklevel=2,
         )
-    elif last.cursor != _check(before, last) or frame != codec.encode(last):
+    elif last.cursor != _checksum(prefix_hash, last) or frame != codec.encode(last):
         raise DataError("the file is damaged: its checksum does not match")
 
 
-def _frames(file: IO[bytes]) -> Iterator[bytes]:
+def _read_frames(file: IO[bytes]) -> Iterator[bytes]:
     """Yield the bodies of all frames. Raises DataError or RemoteProtocolError if one is invalid."""
-    frames = FrameReader(codec.FRAME_BYTES_MAX, _oversize)
-    is_empty = True
+    reader = FrameReader(codec.FRAME_BYTES_MAX, _oversize)
+    is_at_start = True
     while data := file.read(READ_BYTES):
         if not isinstance(data, bytes):
             raise UsageError("the file is open in text mode: use mode 'rb'")
-        if is_empty and data.startswith(b"{"):
+        if is_at_start and data.startswith(b"{"):
             what = "JSON, as written by `scuttled export`: use `scuttled import`"
             raise DataError(f"not a saved model, but {what}")
-        if is_empty and data.startswith(b"SQLite format 3\0"):
+        if is_at_start and data.startswith(b"SQLite format 3\0"):
             what = "a database, as in the state directory of a daemon"
             raise DataError(f"not a saved model, but {what}")
-        is_empty = False
-        yield from frames.feed(data)
-    if is_empty:
+        is_at_start = False
+        yield from reader.feed(data)
+    if is_at_start:
         raise DataError("the file is empty or ends too early")
-    if frames.halfway:
-        raise DataError(f"the file ends too early, or has {frames.halfway} extra bytes")
+    if reader.halfway:
+        raise DataError(f"the file ends too early, or has {reader.halfway} extra bytes")
 
 
-def _oversize(_: bytes, size: int, most: int) -> RemoteProtocolError:
-    return RemoteProtocolError(f"frame of {size} bytes (at most {most})")
+def _oversize(_: bytes, size: int, limit: int) -> RemoteProtocolError:
+    return RemoteProtocolError(f"frame of {size} bytes (at most {limit})")
 
 
-def _limit() -> Stamp:
+def _latest_stamp() -> Stamp:
     """Return the highest stamp that may be accepted now (I9)."""
     return stamp((wall_ms() + MAX_SKEW_MS) * TICKS_PER_MS)

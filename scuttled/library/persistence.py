@@ -3,7 +3,7 @@
     lock         locked with flock while a program runs; contains `!` until it has ended cleanly
     identity     node id, life and a checksum
     NAME.model   a model, as `save` writes it
-    ended        the state at the last clean end: | crc32, 8 digits | blank | JSON | newline |
+    ended        the state at the last clean end: | crc32, 8 digits | space | JSON | newline |
 
 A program with a new identity at each start would be a new source each time, and a clock has room
 for a limited number of them. But a program may only continue as the same source if it has forgotten
@@ -11,7 +11,7 @@ nothing that a peer may have received from it. It therefore keeps its life if th
 cleanly and left exactly these files in this place. Otherwise it takes a new random life:
 
     the program was killed                                    the lock is marked
-    the directory was copied, or restored from a backup       other inodes, or another time
+    the directory was copied, or restored from a backup       inodes or times differ
     a model was restored                                      its file is not the last one saved
 """
 
@@ -21,12 +21,11 @@ import secrets
 from collections.abc import Mapping
 from hashlib import file_digest, sha256
 from pathlib import Path
-from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 from zlib import crc32
 
 from scuttled.errors import DataError, UsageError
-from scuttled.library.model_file import dump, load, write_whole
+from scuttled.library.model_file import dump, load, replace_file
 from scuttled.models.registry import check_name
 from scuttled.replica.default_author import new_author, same_author
 from scuttled.replica.hlc import Author
@@ -73,14 +72,14 @@ class StateDirectory:
         self._pid = os.getpid()
         self._models: dict[str, Scuttlebutt] = {}
         try:
-            ended = self._read_ended()
+            last_run = self._read_ended()
             self._digests = {}  # of the model files, by the name of the model
-            for path in sorted(self.path.glob(f"*{SUFFIX}")):
-                with path.open("rb") as file:
-                    self._digests[path.stem] = file_digest(file, "sha256").hexdigest()
-            known = self._directory.read_identity()
-            self.renewed = "" if known is None else self._why_renewed(ended)
-            self.author = self._as_author(author, known, ended)
+            for model_path in sorted(self.path.glob(f"*{SUFFIX}")):
+                with model_path.open("rb") as file:
+                    self._digests[model_path.stem] = file_digest(file, "sha256").hexdigest()
+            identity = self._directory.read_identity()
+            self.renewed = "" if identity is None else self._why_renewed(last_run)
+            self.author = self._choose_author(author, identity, last_run)
             self._write_identity()
             self._directory.mark()  # before anything is written
             self._directory.enter()
@@ -90,35 +89,35 @@ class StateDirectory:
 
     # --- identity ---
 
-    def _as_author(
-        self, author: Author | None, known: Identity | None, ended: _LastRun | None
+    def _choose_author(
+        self, author: Author | None, identity: Identity | None, last_run: _LastRun | None
     ) -> Author:
         """Return the author to write as: the known identity, with a new life if needed."""
-        if known is None:
+        if identity is None:
             return author or new_author()
-        life = another_life(known.life, secrets.randbits) if self.renewed else known.life
+        life = another_life(identity.life, secrets.randbits) if self.renewed else identity.life
         if author is None:
-            author = same_author(known.node_id, life)
-        elif author.node_id == known.node_id:
+            author = same_author(identity.node_id, life)
+        elif author.node_id == identity.node_id:
             author.begin_life(life)
         else:
             raise UsageError(
-                f"{self.path} belongs to author {known.node_id.hex()}, not to "
+                f"{self.path} belongs to author {identity.node_id.hex()}, not to "
                 f"{author.node_id.hex()}"
             )
-        author.hlc.observe(ended.last if ended is not None else 0)
+        author.hlc.observe(last_run.last if last_run is not None else 0)
         return author
 
-    def _why_renewed(self, ended: _LastRun | None) -> str:
+    def _why_renewed(self, last_run: _LastRun | None) -> str:
         """Return why a new life is needed, or "" if the last one can continue."""
         if self._directory.marked:
             return "the last program did not close the directory: its latest writes may be lost"
-        if ended is None:
+        if last_run is None:
             return f"{self.path / ENDED} is missing or damaged"
-        if ended.places != self._directory.found:
+        if last_run.places != self._directory.found:
             return "the directory was copied or restored from a backup"
-        names = sorted(ended.digests.keys() | self._digests.keys())
-        changed = [name for name in names if ended.digests.get(name) != self._digests.get(name)]
+        names = sorted(last_run.digests.keys() | self._digests.keys())
+        changed = [name for name in names if last_run.digests.get(name) != self._digests.get(name)]
         return f"changed since the last save: {', '.join(changed)}" if changed else ""
 
     def _write_identity(self) -> None:
@@ -134,27 +133,27 @@ class StateDirectory:
         """
         self._check_open()
         check_name(name)
-        known = self._models.get(name)
-        if known is None:
+        opened = self._models.get(name)
+        if opened is None:
             model = kind(name, self.author)
             file = self.path / f"{name}{SUFFIX}"
             if file.exists():
                 load(model, file)
             self._models[name] = model
             return model
-        if not isinstance(known, kind):
-            raise UsageError(f"'{name}' is open as a {known.data_type}, not a {kind.data_type}")
-        return known
+        if not isinstance(opened, kind):
+            raise UsageError(f"'{name}' is open as a {opened.data_type}, not a {kind.data_type}")
+        return opened
 
     def save(self) -> None:
         """Write all open models to disk. Each file is replaced as a whole."""
         self._check_open()
-        known = self._directory.read_identity()
-        if known is None or known.life != self.author.life:
+        identity = self._directory.read_identity()
+        if identity is None or identity.life != self.author.life:
             self._write_identity()  # a peer knew later updates of this author, so its life changed
         for name, model in self._models.items():
             data = dump(model)
-            write_whole(self.path / f"{name}{SUFFIX}", data)
+            replace_file(self.path / f"{name}{SUFFIX}", data)
             self._digests[name] = sha256(data).hexdigest()
 
     def _check_open(self) -> None:
@@ -179,9 +178,9 @@ class StateDirectory:
             last = self.author.hlc.last
             self.author.begin_life(another_life(self.author.life, secrets.randbits))
             self._directory.unmark()
-            ended = _LastRun(self._directory.places(), last, self._digests)
-            text = json.dumps({"v": 1, **ended._asdict()}, sort_keys=True)
-            write_whole(self.path / ENDED, f"{crc32(text.encode()):08x} {text}\n".encode())
+            last_run = _LastRun(self._directory.places(), last, self._digests)
+            text = json.dumps({"v": 1, **last_run._asdict()}, sort_keys=True)
+            replace_file(self.path / ENDED, f"{crc32(text.encode()):08x} {text}\n".encode())
         finally:
             self._closed = True
             self._directory.close()
@@ -189,23 +188,19 @@ class StateDirectory:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def _read_ended(self) -> _LastRun | None:
         """Return the state at the last clean end, or None if the file is absent or damaged."""
-        check, _, text = (read_text(self.path / ENDED) or "").partition(" ")
+        checksum, _, text = (read_text(self.path / ENDED) or "").partition(" ")
+        text = text.removesuffix("\n")
+        if checksum != f"{crc32(text.encode()):08x}":
+            return None
         try:
-            if check != f"{crc32(text.removesuffix(chr(10)).encode()):08x}":
-                return None
             fields: dict[str, Any] = json.loads(text)
-            ended = _LastRun(fields["places"], fields["last"], fields["digests"])
+            last_run = _LastRun(fields["places"], fields["last"], fields["digests"])
         except (ValueError, KeyError, TypeError):
             return None
-        sane = type(ended.last) is int and 0 <= ended.last <= TIMESTAMP_MAX
-        return ended if sane and isinstance(ended.digests, dict) else None
+        is_valid = type(last_run.last) is int and 0 <= last_run.last <= TIMESTAMP_MAX
+        return last_run if is_valid and isinstance(last_run.digests, dict) else None

@@ -38,7 +38,8 @@ from scuttled.version import __version__
 CLUSTER = "default"
 RECEIVE_BYTES = 64 << 10
 DONE_MESSAGE = "both ends have all there is"
-LEAVING_S = 2.0  # after `dispose`: how long to wait for the next acknowledgement of earlier updates
+# After `dispose`: how long to wait for the next acknowledgement of earlier updates.
+FLUSH_TIMEOUT_S = 2.0
 
 Framing = Callable[[trio.abc.Stream], trio.abc.Stream]
 
@@ -97,28 +98,30 @@ async def replicate(
     of the models, and RemoteProtocolError if it violates the protocol. Updates that have arrived
     are kept in all cases.
     """
-    held = _by_name([models] if isinstance(models, Scuttlebutt) else list(models))
-    wanted = ("receive_some", "send_all", "wait_send_all_might_not_block", "aclose")
-    if missing := [method for method in wanted if not hasattr(stream, method)]:
+    by_name = _by_name([models] if isinstance(models, Scuttlebutt) else list(models))
+    required = ("receive_some", "send_all", "wait_send_all_might_not_block", "aclose")
+    if missing := [method for method in required if not hasattr(stream, method)]:
         raise UsageError(
             f"invalid stream: {type(stream).__name__} has no {missing[0]}; "
             "expected a trio stream, as returned by trio.open_tcp_stream"
         )
     if send_only and receive_only:
         raise UsageError("send_only and receive_only can't be combined")
-    hello = _hello(held, name, cluster, (send_only, receive_only), meta)
-    call = _StreamLink(held, hello, framing(stream) if framing else stream, tail=tail)
-    call.on_header = on_header
-    call.on_synced = on_synced
-    call.on_left_out = on_left_out
-    await call.run()
-    link = call.link
+    hello = _hello(by_name, name, cluster, meta, send_only=send_only, receive_only=receive_only)
+    connection = _StreamLink(by_name, hello, framing(stream) if framing else stream, tail=tail)
+    connection.on_header = on_header
+    connection.on_synced = on_synced
+    connection.on_left_out = on_left_out
+    await connection.run()
+    link = connection.link
     end = link.ended
     assert end is not None
-    if end.code not in (Code.LEAVING, Code.AFRESH, Code.DONE) and not call.closed:
-        raise (Refused if end.by_peer or link.exchange.stopped else RemoteProtocolError)(end.text)
-    synced = call.synced and (call.done or call.has_all())
-    return Replicated(synced, link.updates_in, link.updates_out, end.text, call.left_out)
+    if end.code not in (Code.LEAVING, Code.AFRESH, Code.DONE) and not connection.stream_ended:
+        if end.by_peer or link.exchange.stopped:
+            raise Refused(end.text)
+        raise RemoteProtocolError(end.text)
+    synced = connection.synced and (connection.done or connection.is_caught_up())
+    return Replicated(synced, link.updates_in, link.updates_out, end.text, connection.left_out)
 
 
 def _by_name(models: list[Scuttlebutt]) -> dict[str, Scuttlebutt]:
@@ -126,23 +129,25 @@ def _by_name(models: list[Scuttlebutt]) -> dict[str, Scuttlebutt]:
     for model in models:
         if not isinstance(model, Scuttlebutt):
             raise UsageError(f"invalid model: {type(model).__name__}, expected a Map, Log ...")
-    held = {model.name: model for model in models}
-    if not held or len(held) < len(models):
+    by_name = {model.name: model for model in models}
+    if not by_name or len(by_name) < len(models):
         names = ", ".join(model.name for model in models) or "none"
         raise UsageError(f"expected models with different names, not {names}")
     if len({model.author.node_id for model in models}) > 1:
         raise UsageError(
             "models that share a stream need the same author: Map(name, author=other.author)"
         )
-    return held
+    return by_name
 
 
 def _hello(
     models: dict[str, Scuttlebutt],
     name: str,
     cluster: str,
-    one_way: tuple[bool, bool],
     meta: Any,
+    *,
+    send_only: bool,
+    receive_only: bool,
 ) -> Hello:
     """Return the first message of this end. Raises UsageError if a text is invalid or too long."""
     author = next(iter(models.values())).author
@@ -154,17 +159,20 @@ def _hello(
                 f"(allowed: at most {LABEL_MAX} characters, no control characters)"
             )
     try:
-        said = "" if meta is None else json.dumps(meta, ensure_ascii=False)
+        meta_json = "" if meta is None else json.dumps(meta, ensure_ascii=False)
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"meta is not JSON-serializable: {error}") from None
-    if (size := len(said.encode())) > META_MAX:
+    if (size := len(meta_json.encode())) > META_MAX:
         raise UsageError(f"meta is too large: {size} bytes (allowed: at most {META_MAX})")
-    known = zip((SEND_ONLY, RECEIVE_ONLY), one_way, strict=True)
-    features = (*(feature for feature, wanted in known if wanted), DONE)
+    features: tuple[str, ...] = (DONE,)
+    if send_only:
+        features = (SEND_ONLY, DONE)
+    elif receive_only:
+        features = (RECEIVE_ONLY, DONE)
     now = read_clocks()
     hello = Hello(
         *PROTOCOL, cluster, author.node_id, secrets.token_bytes(8), name or author.node_id.hex(),
-        "", __version__, now.wall_ms, features, now.wall_ms, said,
+        "", __version__, now.wall_ms, features, now.wall_ms, meta_json,
     )  # fmt: skip
     if (size := len(codec.encode(hello))) > HELLO_BYTES_MAX:
         raise UsageError(
@@ -183,7 +191,7 @@ def _header(peer: Hello) -> Header:
 
 
 class _StreamLink:
-    """One link on one stream. It ends with the stream, or closes the stream when it ends."""
+    """Runs one link over one stream. When either of them ends, so does the other."""
 
     def __init__(
         self, models: dict[str, Scuttlebutt], hello: Hello, stream: trio.abc.Stream, *, tail: bool
@@ -192,8 +200,8 @@ class _StreamLink:
         self.stream = stream
         self.tail = tail
         self.synced = False  # both ends have had all updates at some moment
-        self.done = False  # one end has closed the link for that reason
-        self.closed = False  # the stream ended without a closing message
+        self.done = False  # one end has closed the link because both were synced
+        self.stream_ended = False  # the stream ended without a closing message
         self.left_out: dict[str, str] = {}  # models that the peer does not share, and why
         self.on_header: Callable[[Header], object] | None = None
         self.on_synced: Callable[[], object] | None = None
@@ -204,11 +212,11 @@ class _StreamLink:
         self._thread = threading.get_ident()
         # After `dispose`: the end of each log at that moment. The link ends once the peer has all
         # updates below.
-        self._leaves_at: dict[str, int] | None = None
+        self._flush_ends: dict[str, int] | None = None
         # The sum of the acknowledged positions, to notice progress.
         self._acked = -1
         # The time at which the link ends even without the acknowledgements.
-        self._patience_s = math.inf
+        self._flush_deadline_s = math.inf
 
     async def run(self) -> None:
         """Run the link until it ends. Raises what callbacks raise."""
@@ -220,8 +228,8 @@ class _StreamLink:
         changed = self.link.exchange.model_changed
         subscriptions = [model.observed.readers.add(partial(changed, model)) for model in models]
         for model in models:
-            model.observed.guards.add(self._guard)
-            model.observed.closers.add(self._leave)
+            model.observed.guards.add(self._check_thread)
+            model.observed.closers.add(self._begin_closing)
         try:
             # Receive, send and keep time until the link ends or the stream breaks.
             try:
@@ -230,8 +238,8 @@ class _StreamLink:
                     nursery.start_soon(self._timer.keep, nursery.cancel_scope)
                     await keep_sending(self.link, self, self._wakeup, read_clocks)
                     nursery.cancel_scope.cancel()
-            except* _Broken:
-                self._close("the connection was lost")
+            except* _StreamLost:
+                self._on_stream_end("the connection was lost")
         except BaseExceptionGroup as group:
             error = only_error(group)
             raise error from error.__cause__
@@ -239,41 +247,41 @@ class _StreamLink:
             for subscription in subscriptions:
                 subscription.close()
             for model in models:
-                model.observed.guards.discard(self._guard)
-                model.observed.closers.discard(self._leave)
+                model.observed.guards.discard(self._check_thread)
+                model.observed.closers.discard(self._begin_closing)
             with ExitStack() as events:  # if a callback raises, the other models still get theirs
                 for model in reversed(models):
                     events.callback(model.observed.fire, "unstream", model.streams)
 
-    def _guard(self) -> None:
+    def _check_thread(self) -> None:
         """Raise UsageError in any other thread than the one that replicates."""
         if threading.get_ident() != self._thread:
-            what = ", ".join(self._models)
+            names = ", ".join(self._models)
             raise UsageError(
-                f"'{what:.80}' is replicated in another thread, so change it only there: "
+                f"'{names:.80}' is replicated in another thread, so change it only there: "
                 "trio.from_thread.run_sync(model.set, key, value, trio_token=token)"
             )
 
-    def _close(self, message: str) -> None:
+    def _on_stream_end(self, message: str) -> None:
         """Record that the stream ended without a closing message."""
         if self.link.ended is None:
-            self.closed = True
+            self.stream_ended = True
             self.link.ended = End(Code.PROTOCOL, message, by_peer=True)
 
     # --- `dispose`: updates written before it are sent first ---
 
-    def _leave(self) -> None:
+    def _begin_closing(self) -> None:
         """Close the link as soon as the other end has all present updates."""
-        if self._leaves_at is None:
-            self._leaves_at = {name: model.log.end for name, model in self._models.items()}
-            self._part(read_clocks().mono_s)
+        if self._flush_ends is None:
+            self._flush_ends = {name: model.log.end for name, model in self._models.items()}
+            self._close_if_flushed(read_clocks().mono_s)
             self._timer.rearm()
 
-    def _part(self, now_s: float) -> None:
+    def _close_if_flushed(self, now_s: float) -> None:
         """Close the link if the other end has everything, or has stopped acknowledging."""
-        if self._leaves_at is None or self.link.ended is not None:
+        if self._flush_ends is None or self.link.ended is not None:
             return
-        ends = {name: at for name, at in self._leaves_at.items() if name not in self.left_out}
+        ends = {name: end for name, end in self._flush_ends.items() if name not in self.left_out}
         sessions = self.link.exchange.sessions
         acked = {
             name: min(end, sessions[name].acked) if name in sessions and sessions[name].open else 0
@@ -281,24 +289,24 @@ class _StreamLink:
         }
         if sum(acked.values()) != self._acked:
             self._acked = sum(acked.values())
-            self._patience_s = now_s + LEAVING_S
+            self._flush_deadline_s = now_s + FLUSH_TIMEOUT_S
         # Whether updates may be sent at all is only known after the handshake.
         one_way = self.link.up and not self.link.sends
-        if acked == ends or one_way or now_s >= self._patience_s:
+        if acked == ends or one_way or now_s >= self._flush_deadline_s:
             self.link.close(Code.LEAVING, "was disposed of")
 
     # --- sending: the interface of Outlet ---
 
     async def wait(self) -> None:
-        with _may_break():
+        with _stream_errors():
             await self.stream.wait_send_all_might_not_block()
 
     async def send_all(self, data: bytes) -> None:
-        with _may_break():
+        with _stream_errors():
             await self.stream.send_all(data)
 
     async def aclose(self) -> None:
-        with _may_break():  # a stream that fails to close is closed, too
+        with _stream_errors():  # a stream counts as closed even if this fails
             await self.stream.aclose()
 
     # --- reading ---
@@ -307,24 +315,24 @@ class _StreamLink:
         """Receive data until the link ends, and call the callbacks."""
         link = self.link
         while link.ended is None:
-            with _may_break():
+            with _stream_errors():
                 data = await self.stream.receive_some(RECEIVE_BYTES)
             if not data:
-                self._close("the connection was closed")
+                self._on_stream_end("the connection was closed")
                 break
-            met = link.peer is not None
+            had_hello = link.peer is not None
             try:
                 link.receive(bytes(data), read_clocks())
             except RemoteProtocolError as error:
                 link.close(Code.PROTOCOL, error.message)
-            if link.peer is not None and not met and self.on_header:
+            if link.peer is not None and not had_hello and self.on_header:
                 self.on_header(_header(link.peer))
-            self._look()
-            self._part(read_clocks().mono_s)
+            self._update_progress()
+            self._close_if_flushed(read_clocks().mono_s)
             self._wakeup.ring()
         self._wakeup.ring()
 
-    def _look(self) -> None:
+    def _update_progress(self) -> None:
         """Update the state of the link after data was received, and call the callbacks."""
         link = self.link
         for name, message in link.exchange.stopped.items():
@@ -334,20 +342,21 @@ class _StreamLink:
                     self.on_left_out(name, message)
         if len(self.left_out) == len(self._models):
             link.close(Code.TYPE, "; ".join(self.left_out.values()))
-        knows_done = link.peer is not None and DONE in link.peer.features
-        if link.ended is not None:  # because both ends have all updates?
-            # Older versions have no code for that, and only send this text.
+        peer_has_done = link.peer is not None and DONE in link.peer.features
+        if link.ended is not None:
+            # Find out whether it ended because both ends have all updates. Older versions have no
+            # code for that, and only send this text.
             end = link.ended
-            self.done = end.code == Code.DONE if knows_done else end.text == DONE_MESSAGE
-        if not self.synced and link.up and (self.done or self.has_all()):
+            self.done = end.code == Code.DONE if peer_has_done else end.text == DONE_MESSAGE
+        if not self.synced and link.up and (self.done or self.is_caught_up()):
             self.synced = True
             if self.on_synced:
                 self.on_synced()
             if not (self.tail or self.done):
                 self.done = True
-                link.close(Code.DONE if knows_done else Code.LEAVING, DONE_MESSAGE)
+                link.close(Code.DONE if peer_has_done else Code.LEAVING, DONE_MESSAGE)
 
-    def has_all(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Return True if both ends have all updates.
 
         Ignores models that are left out, and directions in which no updates are sent.
@@ -376,11 +385,11 @@ class _StreamLink:
         return self.link.ended
 
     def next_timer(self, now: Instant) -> float:
-        return min(self.link.next_timer(now), self._patience_s)
+        return min(self.link.next_timer(now), self._flush_deadline_s)
 
     def tick(self, now: Instant) -> None:
         self.link.tick(now)
-        self._part(now.mono_s)
+        self._close_if_flushed(now.mono_s)
 
 
 class _ModelHost(Host[Link]):
@@ -435,14 +444,14 @@ class _ModelHost(Host[Link]):
         rejoin(model, whole, model.author, Rejoin.OWN, Rejoined(model.name, "a peer", now.wall_ms))
 
 
-class _Broken(Exception):
+class _StreamLost(Exception):
     """The stream was lost, which is a normal end."""
 
 
 @contextmanager
-def _may_break() -> Iterator[None]:
-    """Turn errors of the stream into _Broken, so that they differ from errors of callbacks."""
+def _stream_errors() -> Iterator[None]:
+    """Turn errors of the stream into _StreamLost, so that they differ from errors of callbacks."""
     try:
         yield
     except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
-        raise _Broken from error
+        raise _StreamLost from error
