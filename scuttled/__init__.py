@@ -44,11 +44,12 @@ if TYPE_CHECKING:
     from scuttled.replica.version_vector import Clock as Clock
     from scuttled.transport.keys import signing_author as signing_author
 
-    # The module of each public name.
+    # Their names in npm `scuttlebutt`.
     Model = Map
     ReliableEventEmitter = Events
     create_stream = replicate
 
+# The module of each public name.
 _MODULES = {
     "GONE": "replica.observers",
     "Author": "replica.hlc",

@@ -41,17 +41,17 @@ if TYPE_CHECKING:
 
 
 class AsyncioWaiting:
-    """What a connection needs of asyncio."""
+    """Events, timeouts and waiting for a socket, implemented with asyncio."""
 
     def __init__(self) -> None:
         import asyncio
 
-        self.loop = loop_here()
-        self.flag = asyncio.Event
+        self.loop = current_loop()
+        self.new_event = asyncio.Event
         self.sleep = asyncio.sleep
         self.deadline = asyncio.timeout  # raises TimeoutError; None: never
 
-    async def ready(self, sock: socket, *, to_write: bool) -> None:
+    async def wait_ready(self, sock: socket, *, to_write: bool) -> None:
         """Wait until `sock` is readable, or writable if `to_write`, or until `wake` is called."""
         import asyncio
 
@@ -73,13 +73,13 @@ class AsyncioWaiting:
 
 
 class TrioWaiting:
-    """The same of trio."""
+    """The interface of `AsyncioWaiting`, implemented with trio."""
 
     def __init__(self) -> None:
         import trio
 
-        self.loop = loop_here()
-        self.flag = trio.Event
+        self.loop = current_loop()
+        self.new_event = trio.Event
         self.sleep = trio.sleep
 
     @asynccontextmanager
@@ -91,10 +91,10 @@ class TrioWaiting:
         if scope.cancelled_caught:
             raise TimeoutError
 
-    async def ready(self, sock: socket, *, to_write: bool) -> None:
+    async def wait_ready(self, sock: socket, *, to_write: bool) -> None:
         from trio import CancelScope, lowlevel, open_nursery
 
-        async def first(wait: Callable[[int], Awaitable[None]]) -> None:
+        async def wake_after(wait: Callable[[int], Awaitable[None]]) -> None:
             await wait(sock.fileno())
             self.wake()
 
@@ -103,14 +103,14 @@ class TrioWaiting:
                 await lowlevel.wait_readable(sock.fileno())
                 return
             async with open_nursery() as nursery:
-                nursery.start_soon(first, lowlevel.wait_readable)
-                nursery.start_soon(first, lowlevel.wait_writable)
+                nursery.start_soon(wake_after, lowlevel.wait_readable)
+                nursery.start_soon(wake_after, lowlevel.wait_writable)
 
     def wake(self) -> None:
         self._scope.cancel()
 
 
-def loop_here() -> object:
+def current_loop() -> object:
     """Return the running event loop: asyncio's loop or trio's token, or None outside of both."""
     trio = sys.modules.get("trio")
     if trio is not None:
@@ -118,7 +118,7 @@ def loop_here() -> object:
             trio.lowlevel.current_task()
             return trio.lowlevel.current_trio_token()
         except RuntimeError:
-            pass  # Or trio runs as a guest in asyncio's loop, and this is a task of asyncio.
+            pass  # Not in a task of trio, although trio may run as a guest in asyncio's loop.
     asyncio = sys.modules.get("asyncio")
     try:
         return asyncio.get_running_loop() if asyncio is not None else None
@@ -126,16 +126,17 @@ def loop_here() -> object:
         return None
 
 
-def waiting_here() -> AsyncioWaiting | TrioWaiting:
+def current_waiting() -> AsyncioWaiting | TrioWaiting:
     """Return the implementation for the async library that runs the present task."""
     trio = sys.modules.get("trio")
-    is_trio = trio is not None and isinstance(loop_here(), trio.lowlevel.TrioToken)
+    is_trio = trio is not None and isinstance(current_loop(), trio.lowlevel.TrioToken)
     return TrioWaiting() if is_trio else AsyncioWaiting()
 
 
 # --- one connection ------------------------------------------------------------------------------
 
-_QUICK = frozenset(("get", "set", "del", "load", "call", "emit"))  # wait only with the field `wait`
+# Operations that wait for nothing but the daemon, unless the request has the field `wait`.
+_QUICK_OPS = frozenset(("get", "set", "del", "load", "call", "emit"))
 
 
 class SharedConnection(Connection):
@@ -143,19 +144,19 @@ class SharedConnection(Connection):
 
     def __init__(self, sock: socket, path: str, waiting: AsyncioWaiting | TrioWaiting) -> None:
         super().__init__(sock, path)
-        self._how = waiting
-        # A flag for each request with waiting tasks, by its number. Several may read one stream.
+        self._waiting = waiting
+        # An event for each request with waiting tasks, by its number. Several may read one stream.
         # The task that awaits the socket, and receives for all of them, is not included.
         self._waiters: dict[int, asyncio.Event | trio.Event] = {}
 
     def __del__(self) -> None:
-        if hasattr(self, "_sock"):  # false if an exception came before or in `__init__`
+        if hasattr(self, "_sock"):  # false if `__init__` did not get that far
             self._sock.close()
 
     @property
     def is_ours(self) -> bool:
         """True in the event loop and process in which the connection was created."""
-        return self._how.loop is loop_here() and super().is_ours
+        return self._waiting.loop is current_loop() and super().is_ours
 
     def is_good(self) -> bool:
         return self.talk.has_room and super().is_good()
@@ -164,35 +165,35 @@ class SharedConnection(Connection):
         """Send as much as the socket accepts. The task that awaits the socket sends the rest."""
         super().send()
         if self.talk.outgoing and self._is_awaited:
-            self._how.wake()  # that task must also wait until the socket is writable
+            self._waiting.wake()  # that task must also wait until the socket is writable
 
     def notify(self, numbers: list[int]) -> None:
         for number in numbers:
             if number in self._waiters:
                 self._waiters[number].set()
 
-    async def news(self, number: int, timeout_s: float | None) -> None:
+    async def wait_for_message(self, number: int, timeout_s: float | None) -> None:
         """Wait until a message for a request has arrived.
 
         Raises TimedOut after `timeout_s`, or the reason why the connection ended.
         """
         try:
-            async with self._how.deadline(timeout_s):
+            async with self._waiting.deadline(timeout_s):
                 while not self.talk.has_news(number):
                     self.check()
                     if self._is_awaited:
-                        flag = self._waiters.get(number)
-                        if flag is None or flag.is_set():
-                            flag = self._waiters[number] = self._how.flag()
-                        await flag.wait()
+                        event = self._waiters.get(number)
+                        if event is None or event.is_set():
+                            event = self._waiters[number] = self._waiting.new_event()
+                        await event.wait()
                     else:
                         await self._await_socket()
         except TimeoutError:
             raise timed_out(timeout_s) from None
         finally:
-            flag = self._waiters.pop(number, None)
-            if flag is not None:
-                flag.set()  # others that read the same stream wait again, with a new flag
+            event = self._waiters.pop(number, None)
+            if event is not None:
+                event.set()  # others that read the same stream wait again, with a new event
             if self._waiters and not self._is_awaited:
                 next(iter(self._waiters.values())).set()  # this task awaits the socket from now on
 
@@ -200,7 +201,7 @@ class SharedConnection(Connection):
         """Wait until the socket is ready, and then send and receive what is possible."""
         self._is_awaited = True
         try:
-            await self._how.ready(self._sock, to_write=bool(self.talk.outgoing))
+            await self._waiting.wait_ready(self._sock, to_write=bool(self.talk.outgoing))
         finally:
             self._is_awaited = False
             self.close_if_lost()
@@ -223,7 +224,7 @@ class SharedConnection(Connection):
 # --- the client ----------------------------------------------------------------------------------
 
 
-class _Here(local):
+class _ThreadState(local):
     """The connection of the present thread, which runs one event loop at a time."""
 
     connection: SharedConnection | None = None
@@ -248,7 +249,7 @@ class Client:
         """
         self.timeout_s = timeout_s
         self._paths = list(paths_to_try(paths))
-        self._here = _Here()
+        self._thread = _ThreadState()
         self._connections: WeakSet[SharedConnection] = WeakSet()  # those of all threads
         self.is_closed = False
 
@@ -277,11 +278,11 @@ class Client:
         """
         timeout_s = self.timeout_s if wait_s == -1.0 else wait_s
         connection = await self._connected()
-        owner = None if op in _QUICK and "wait" not in fields else connection
+        owner = None if op in _QUICK_OPS and "wait" not in fields else connection
         number = connection.talk.ask(op, fields, timeout_s, owner)
         try:
             connection.send()
-            await connection.news(number, timeout_s)
+            await connection.wait_for_message(number, timeout_s)
             answer = connection.talk.answer(number)
             assert answer is not None
             return answer
@@ -324,10 +325,10 @@ class Client:
     async def get(self, key: str, default: Any = None, *, model: str = "default") -> Any:
         """Return the value of a key in its original type, or `default` if it does not exist."""
         try:
-            found = await self.request("get", model=model, key=key)
+            answer = await self.request("get", model=model, key=key)
         except Refused:
             return default
-        return unpacked(found["kind"], found["value"])
+        return unpacked(answer["kind"], answer["value"])
 
     async def delete(self, *keys: str, model: str = "default") -> int:
         """Delete keys. Returns how many existed. Raises Refused if there is no such model.
@@ -371,20 +372,20 @@ class Client:
         """Return this thread's connection. Opens a new one if there is none or it is lost."""
         if self.is_closed:
             raise UsageError("this client was closed")
-        connection = self._here.connection
+        connection = self._thread.connection
         if connection is None or not connection.is_ours or not connection.is_good():
-            dialled = await self.dial()
+            new = await self.dial()
             # Another task may have connected meanwhile: then use its connection.
-            if self.is_closed or self._here.connection is not connection:
-                dialled.lose(Unavailable("this client was closed"))
+            if self.is_closed or self._thread.connection is not connection:
+                new.lose(Unavailable("this client was closed"))
                 return await self._connected()
-            self._here.connection = connection = dialled
+            self._thread.connection = connection = new
             self._connections.add(connection)
         return connection
 
     async def dial(self) -> SharedConnection:
         """Open a new connection. Subclasses may override this to reach a daemon in another way."""
-        waiting = waiting_here()
+        waiting = current_waiting()
         tried = []
         for path in self._paths:
             try:
@@ -425,14 +426,14 @@ class Stream:
         self._connection: SharedConnection | None = None
         self._number = 0
         self._is_awaited = False
-        self._is_over = False
+        self._is_done = False
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> list[Row]:
         """Wait for the next rows and return them. There is at least one."""
-        while not self._is_over:
+        while not self._is_done:
             rows = (await self.part()).rows
             if rows:
                 return rows
@@ -452,21 +453,21 @@ class Stream:
         connection = self._connection
         assert connection is not None
         if not connection.is_ours:
-            self._is_over = True
+            self._is_done = True
             raise Unavailable("this stream was begun in another event loop or process")
         self._is_awaited = True
         try:
-            await connection.news(self._number, self._timeout_s)
+            await connection.wait_for_message(self._number, self._timeout_s)
             part = connection.talk.part(self._number)
         except ScuttledError:
-            self._is_over = True
+            self._is_done = True
             connection.forget(self._number)
             raise
         finally:
             self._is_awaited = False
         assert part is not None
         if part.end is not None:
-            self._is_over = True
+            self._is_done = True
             self.end = part.end
         return part
 
@@ -475,14 +476,14 @@ class Stream:
 
         The connection can still be used.
         """
-        if self._connection is not None and self._connection.is_ours and not self._is_over:
+        if self._connection is not None and self._connection.is_ours and not self._is_done:
             talk = self._connection.talk
             if self._is_awaited:  # the waiting task receives the daemon's `end`
                 talk.forget(talk.ask("cancel", {"stream": self._number}))
             else:
                 talk.cancel(self._number)
             self._connection.send()
-        self._is_over = True
+        self._is_done = True
 
 
 class ChangeStream:
@@ -529,7 +530,7 @@ class ChangeStream:
                     self._stream = None
                 if self._client.is_closed:
                     raise StopAsyncIteration from None
-                await waiting_here().sleep(self._reconnection.pause_s(error))
+                await current_waiting().sleep(self._reconnection.pause_s(error))
         return self._changes.popleft()
 
     async def _begin(self) -> None:

@@ -10,9 +10,9 @@ class Backoff:
     `max_s`. `next_s` returns the next pause; `reset` begins with the first one again, after a
     success.
 
-    Tasks that fail together should not try again together. So give `uniform`, for example
-    `rng.uniform`, where many machines depend on the same thing: each pause is then a random part of
-    the full one (full jitter).
+    Tasks that fail together should not try again together. If many machines depend on the same
+    thing, pass `uniform`, for example `rng.uniform`. Each pause is then a random fraction of the
+    full one (full jitter).
     """
 
     __slots__ = ("_uniform", "failures", "first_s", "max_s")

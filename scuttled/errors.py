@@ -51,7 +51,7 @@ class ScuttledError(Exception):
 
     @property
     def fields(self) -> dict[str, int | str]:
-        """Its parts, as JSON output and the control protocol have them."""
+        """Code, message and hint, for JSON output and the control protocol."""
         return {"code": self.code, "message": self.message, "hint": self.hint}
 
 
@@ -158,8 +158,8 @@ def did_you_mean(word: object, known: Iterable[str]) -> str:
     """Return `: did you mean 'x'?` if a known word is similar, or ""."""
     from difflib import get_close_matches
 
-    near = get_close_matches(str(word), known, 1)
-    return f": did you mean {near[0]!r}?" if near else ""
+    matches = get_close_matches(str(word), known, 1)
+    return f": did you mean {matches[0]!r}?" if matches else ""
 
 
 def not_installed(what: str, extra: str, *, lacking: str = "") -> Unavailable:
@@ -177,11 +177,14 @@ def not_installed(what: str, extra: str, *, lacking: str = "") -> Unavailable:
     module = f" ({lacking})" if lacking else ""
     message = f"{what} needs the extra '{extra}', which is not installed{module}"
     try:
-        every = requires("scuttled") or []
+        requirements = requires("scuttled") or []
     except PackageNotFoundError:  # scuttled runs without being installed
         return Unavailable(message)
-    found = (line.replace('"', "'").partition(";") for line in every)
-    packages = [needed.strip() for needed, _, when in found if f"extra == '{extra}'" in when]
+    packages = []
+    for requirement in requirements:  # such as `jinja2>=3; extra == "render"`
+        package, _, marker = requirement.replace('"', "'").partition(";")
+        if f"extra == '{extra}'" in marker:
+            packages.append(package.strip())
     python = sys.executable or "python3"
     installer = [python, "-m", "pip", "install"]
     if os.path.exists(os.path.join(sys.prefix, "pipx_metadata.json")):

@@ -11,7 +11,8 @@ from struct import Struct
 HEADER_BYTES = 4
 _read_header = Struct(">I").unpack_from
 
-# From the received data, the announced size and the maximum.
+# Creates the error for a frame that is too large, from the received data, the announced size and
+# the maximum.
 Oversize = Callable[[bytes, int, int], Exception]
 
 
@@ -45,27 +46,27 @@ class FrameReader:
         """
         buffer = self._buffer
         # Most reads end with a complete frame, and need no buffer.
-        whole: bytes | bytearray = data
+        pending: bytes | bytearray = data
         if buffer:
             buffer += data
-            whole = buffer
+            pending = buffer
         start = 0
-        end = len(whole)
+        end = len(pending)
         try:
             while end - start >= HEADER_BYTES:
-                (size,) = _read_header(whole, start)
+                (size,) = _read_header(pending, start)
                 if size > self.bytes_max:
-                    raise self._oversize(bytes(whole[start:]), size, self.bytes_max)
-                body = start + HEADER_BYTES
-                if end - body < size:
+                    raise self._oversize(bytes(pending[start:]), size, self.bytes_max)
+                body_start = start + HEADER_BYTES
+                if end - body_start < size:
                     break
-                start = body + size
-                if whole is data:
-                    yield bytes(data[body:start])
+                start = body_start + size
+                if pending is data:
+                    yield bytes(data[body_start:start])
                 else:
-                    yield bytes(memoryview(buffer)[body:start])
+                    yield bytes(memoryview(buffer)[body_start:start])
         finally:  # also if the caller stops iterating early
-            if whole is data:
+            if pending is data:
                 buffer += data[start:]
             else:
                 del buffer[:start]

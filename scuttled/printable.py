@@ -48,29 +48,30 @@ def has_control(text: str) -> bool:
 
 def one_line(text: str) -> str:
     r"""Return `text` as one line for people, with escapes as in Python: `\x1b`, `\u202e`."""
-    return escape_misleading(text, _named)
+    return escape_misleading(text, _python_escape)
 
 
-def escape_misleading(text: str, escaped: Callable[[str], str]) -> str:
-    """Return `text` for a terminal. `escaped` returns the replacement of each misleading
+def escape_misleading(text: str, escape: Callable[[str], str]) -> str:
+    """Return `text` for a terminal. `escape` returns the replacement of each misleading
     character."""
     if text.isprintable():
         return text
     import re
     from unicodedata import category
 
-    def is_of_word(at: int) -> bool:
-        found = category(text[at]) if 0 <= at < len(text) else ""
-        return found[:1] in ("L", "M", "N") or found in _VISIBLE_SYMBOLS
+    def is_word_char(index: int) -> bool:
+        kind = category(text[index]) if 0 <= index < len(text) else ""
+        return kind[:1] in ("L", "M", "N") or kind in _VISIBLE_SYMBOLS
 
     def replace(match: re.Match[str]) -> str:
-        is_text = match[1] is None and is_of_word(match.start() - 1) and is_of_word(match.end())
-        return match[0] if is_text else escaped(match[0])
+        # Keep an invisible character within a word, but never an unsafe one (group 1).
+        is_in_word = is_word_char(match.start() - 1) and is_word_char(match.end())
+        return match[0] if is_in_word and match[1] is None else escape(match[0])
 
     return re.sub(_MISLEADING, replace, text)
 
 
-def _named(char: str) -> str:
+def _python_escape(char: str) -> str:
     if char.isascii():
         return f"\\x{ord(char):02x}"
     return char.encode("ascii", "backslashreplace").decode()

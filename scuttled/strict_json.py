@@ -1,8 +1,7 @@
 """JSON that every other program can read: no NaN, no 1e999, no byte order mark, and valid UTF-8.
 
-Python's decoder accepts all of these unless it gets other functions for numbers. Such a decoder
-takes longer to create than a line takes to decode, so it is created once. The same holds for the
-encoder.
+`json.loads` accepts all of these, so this module configures its own decoder. Creating a decoder
+takes longer than decoding a line, so it is created once. So is the encoder.
 """
 
 import json
@@ -11,13 +10,13 @@ import re
 from typing import Any, NoReturn
 
 
-def _no_number(word: str) -> NoReturn:
+def _reject_number(word: str) -> NoReturn:
     raise ValueError(f"{word:.40} is no number that JSON has")
 
 
-def _finite(digits: str) -> float:
+def _parse_finite(digits: str) -> float:
     number = float(digits)
-    return number if math.isfinite(number) else _no_number(digits)
+    return number if math.isfinite(number) else _reject_number(digits)
 
 
 class Digits(str):
@@ -28,13 +27,13 @@ class Digits(str):
 _MARK = "\ue000digits\ue000"  # a private-use character, which no meaningful text contains
 
 
-def _exact(digits: str) -> float | Digits:
-    number = _finite(digits)
+def _parse_exact(digits: str) -> float | Digits:
+    number = _parse_finite(digits)
     return number if repr(number) == digits else Digits(_MARK + digits)
 
 
-_decode = json.JSONDecoder(parse_constant=_no_number, parse_float=_finite).decode
-_decode_at = json.JSONDecoder(parse_constant=_no_number, parse_float=_exact).raw_decode
+_decode = json.JSONDecoder(parse_constant=_reject_number, parse_float=_parse_finite).decode
+_decode_at = json.JSONDecoder(parse_constant=_reject_number, parse_float=_parse_exact).raw_decode
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
@@ -46,14 +45,14 @@ def read_json(text: bytes | str) -> Any:
 def read_object(text: bytes | str) -> dict[str, Any]:
     """Return the JSON object in `text`, or {} if it contains anything else."""
     try:
-        found = read_json(text)
+        value = read_json(text)
     except (ValueError, RecursionError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return value if isinstance(value, dict) else {}
 
 
 def read_exactly(text: str, at: int = 0) -> tuple[Any, int]:
-    """Decode the JSON that starts at position `at`. Return the value and the position behind it.
+    """Decode the JSON that starts at position `at`. Return the value and the position after it.
 
     Numbers that a float would change are returned as Digits, for `dump_exactly`. Raises ValueError,
     RecursionError.

@@ -26,30 +26,30 @@ def parse_duration(text: str) -> float:
     Any other number without a unit is rejected, since similar programs disagree whether `5` means
     5 s or 5 ms. Raises UsageError.
     """
-    word = text.strip()
-    if word == "0":
+    stripped = text.strip()
+    if stripped == "0":
         return 0.0
-    if not re.fullmatch(f"(?:{_DURATION_PART})+", word):
+    if not re.fullmatch(f"(?:{_DURATION_PART})+", stripped):
         raise UsageError(f"{text!r} is not a duration: write it like 500ms, 5s, 2m, 1h or 7d")
-    parts = re.findall(_DURATION_PART, word)
+    parts = re.findall(_DURATION_PART, stripped)
     seconds = sum(
         float(number) * _SECONDS[unit if unit == "ms" else unit[0]] for number, unit in parts
     )
     if seconds > SECONDS_MAX:
-        most = format_duration(SECONDS_MAX)
-        raise UsageError(f"duration {text:.40} is too long (maximum: {most}, a hundred years)")
+        limit = format_duration(SECONDS_MAX)
+        raise UsageError(f"duration {text:.40} is too long (maximum: {limit}, a hundred years)")
     return seconds
 
 
 def parse_size(text: str) -> int:
     """Return a size in bytes, from `500MB` or `1.5GB`; `64MiB` uses powers of 1024. Raises
     UsageError."""
-    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?([kmgt]?)(i?)b", text.strip().lower())
-    if not found or (found[3] and not found[2]):
+    match = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?([kmgt]?)(i?)b", text.strip().lower())
+    if not match or (match[3] and not match[2]):
         raise UsageError(f"{text!r} is not a size: write it like 500MB or 2GB")
-    number, unit, binary = found.groups()
-    step = 1024 if binary else 1000
-    return round(float(number) * math.pow(step, " kmgt".index(unit or " ")))
+    number, unit, binary = match.groups()
+    base = 1024 if binary else 1000
+    return round(float(number) * math.pow(base, " kmgt".index(unit or " ")))
 
 
 def format_duration(seconds: float) -> str:
@@ -57,18 +57,19 @@ def format_duration(seconds: float) -> str:
     `3h 12m`."""
     if seconds < 0.9995:
         return f"{seconds * 1000:.0f}ms"
-    whole = max(int(seconds), 1)
-    if whole < 60:
-        return f"{whole}s"
-    for size, unit, below, name in (
+    total_s = max(int(seconds), 1)
+    if total_s < 60:
+        return f"{total_s}s"
+    for unit_s, unit, small_unit_s, small_unit in (
         (86400, "d", 3600, "h"),
         (3600, "h", 60, "m"),
         (60, "m", 1, "s"),
     ):
-        if whole >= size:
-            rest = whole % size // below
-            return f"{whole // size}{unit} {rest}{name}" if rest else f"{whole // size}{unit}"
-    raise AssertionError(whole)
+        if total_s >= unit_s:
+            remainder = total_s % unit_s // small_unit_s
+            text = f"{total_s // unit_s}{unit}"
+            return f"{text} {remainder}{small_unit}" if remainder else text
+    raise AssertionError(total_s)
 
 
 def format_bytes(count: float) -> str:

@@ -87,12 +87,13 @@ def put_in_place(new: str | os.PathLike[str], path: str | os.PathLike[str]) -> N
         if error.errno not in (errno.EBUSY, errno.EXDEV, errno.EACCES):
             raise
         with open(new, "rb") as source, open(path, "r+b") as file:
-            old_size, size = (os.fstat(each.fileno()).st_size for each in (file, source))
+            old_size = os.fstat(file.fileno()).st_size
+            size = os.fstat(source.fileno()).st_size
             try:
                 # Reserve the space first, so that a full disk leaves the old content intact.
                 os.posix_fallocate(file.fileno(), 0, max(size, 1))
             except OSError:
-                file.truncate(old_size)  # it may have got a part of the space
+                file.truncate(old_size)  # part of the space may have been reserved
                 raise
             shutil.copyfileobj(source, file)
             file.truncate()
@@ -100,15 +101,15 @@ def put_in_place(new: str | os.PathLike[str], path: str | os.PathLike[str]) -> N
         os.unlink(new)
 
 
-def keep_rights(path: str | os.PathLike[str], new: int) -> None:
-    """Give the file `new` the owner, group and mode of the one at `path`, if there is one."""
+def keep_rights(path: str | os.PathLike[str], fd: int) -> None:
+    """Give the open file `fd` the owner, group and mode of the one at `path`, if there is one."""
     try:
         old = os.stat(path)
     except FileNotFoundError:
         return
     with suppress(PermissionError):  # only root can change the owner
-        os.fchown(new, old.st_uid, old.st_gid)
-    os.fchmod(new, stat.S_IMODE(old.st_mode))  # after fchown, which clears some bits
+        os.fchown(fd, old.st_uid, old.st_gid)
+    os.fchmod(fd, stat.S_IMODE(old.st_mode))  # after fchown, which clears some bits
 
 
 def sync_folder(path: str | os.PathLike[str]) -> None:
