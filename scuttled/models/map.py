@@ -3,6 +3,7 @@
 A slot is a key. A value is text, bytes or JSON, and is kept as the exact bytes that `get` returns.
 """
 
+import json
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
 from typing import Any
 
@@ -32,7 +33,11 @@ def key_slot(key: object) -> bytes:
     return slot
 
 
-_MISSING = object()  # equals no value
+def _is_unchanged(old: Any, new: Any) -> bool:
+    """Return True if both are the same JSON value. For `==` alone, 1 is also 1.0 and true."""
+    # `default` makes a value that is not JSON count as changed, so that `pack` rejects it.
+    encode = json.JSONEncoder(sort_keys=True, default=repr).encode
+    return old == new and encode(old) == encode(new)
 
 
 class _Branch(dict[str, Any]):
@@ -226,7 +231,9 @@ class Map(Slots, MutableMapping[str, Any]):
         for key in wanted:
             key_slot(key)
         changed = {
-            key: value for key, value in wanted.items() if current.get(key, _MISSING) != value
+            key: value
+            for key, value in wanted.items()
+            if key not in current or not _is_unchanged(current[key], value)
         }
         packed = {key: pack(value) for key, value in changed.items()}
         removed = [key for key in current if key not in wanted]

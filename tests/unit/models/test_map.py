@@ -131,3 +131,14 @@ def test_a_planted_tree_replaces_all_below_its_path():
     assert model.log.end == before, "only differences are written, and nothing if a part is wrong"
     assert call(model, "plant", ["svc", {}]) == 3
     assert call(model, "tree", ["svc"]) is None
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [(1, True), (False, 0), (1, 1.0), ([{"a": 0}], [{"a": False}])]
+)
+def test_planting_replaces_a_value_that_only_python_takes_for_equal(old, new):
+    model = a_map()
+    model.plant("app", {"debug": old})
+    assert model.plant("app", {"debug": new}) == 1
+    assert repr(model["app/debug"]) == repr(new)
+    assert model.plant("app", {"debug": new}) == 0
