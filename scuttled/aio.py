@@ -156,15 +156,15 @@ class SharedConnection(Connection):
     @property
     def is_ours(self) -> bool:
         """True in the event loop and process in which the connection was created."""
-        return self._waiting.loop is current_loop() and super().is_ours
+        return self._waiting.loop is current_loop() and super().is_of_this_process
 
     def is_good(self) -> bool:
-        return self.talk.has_room and super().is_good()
+        return self.conversation.has_room and super().is_usable()
 
     def send(self) -> None:
         """Send as much as the socket accepts. The task that awaits the socket sends the rest."""
         super().send()
-        if self.talk.outgoing and self._is_awaited:
+        if self.conversation.outgoing and self._is_awaited:
             self._waiting.wake()  # that task must also wait until the socket is writable
 
     def notify(self, numbers: list[int]) -> None:
@@ -179,7 +179,7 @@ class SharedConnection(Connection):
         """
         try:
             async with self._waiting.deadline(timeout_s):
-                while not self.talk.has_news(number):
+                while not self.conversation.has_news(number):
                     self.check()
                     if self._is_awaited:
                         event = self._waiters.get(number)
@@ -201,10 +201,10 @@ class SharedConnection(Connection):
         """Wait until the socket is ready, and then send and receive what is possible."""
         self._is_awaited = True
         try:
-            await self._waiting.wait_ready(self._sock, to_write=bool(self.talk.outgoing))
+            await self._waiting.wait_ready(self._sock, to_write=bool(self.conversation.outgoing))
         finally:
             self._is_awaited = False
-            self.close_if_lost()
+            self.close_if_aborted()
         self.send()
         self.receive()
 
@@ -213,12 +213,14 @@ class SharedConnection(Connection):
 
         If it was only partly sent and no other task can send the rest, the connection is closed.
         """
-        if self.talk.outgoing and not (self._waiters or self._is_awaited):
-            self.lose(Unavailable("a request was given up before it was sent"))
-        if self.lost is None:
-            self.talk.cancel(number)  # otherwise the daemon continues it; it allows 64 at a time
+        if self.conversation.outgoing and not (self._waiters or self._is_awaited):
+            self.abort(Unavailable("a request was given up before it was sent"))
+        if self.abort_reason is None:
+            self.conversation.cancel(
+                number
+            )  # otherwise the daemon continues it; it allows 64 at a time
             self.send()
-        self.talk.forget(number)
+        self.conversation.forget(number)
 
 
 # --- the client ----------------------------------------------------------------------------------
@@ -264,7 +266,7 @@ class Client:
         """Close all connections. Waiting tasks get Unavailable. May be called more than once."""
         self.is_closed = True
         for connection in list(self._connections):
-            connection.lose(Unavailable("this client was closed"))
+            connection.abort(Unavailable("this client was closed"))
 
     async def hello(self) -> Fields:
         """Return the daemon's description of itself: node, name, version, ..."""
@@ -279,11 +281,11 @@ class Client:
         timeout_s = self.timeout_s if wait_s == -1.0 else wait_s
         connection = await self._connected()
         owner = None if op in _QUICK_OPS and "wait" not in fields else connection
-        number = connection.talk.ask(op, fields, timeout_s, owner)
+        number = connection.conversation.ask(op, fields, timeout_s, owner)
         try:
             connection.send()
             await connection.wait_for_message(number, timeout_s)
-            answer = connection.talk.answer(number)
+            answer = connection.conversation.answer(number)
             assert answer is not None
             return answer
         finally:
@@ -377,7 +379,7 @@ class Client:
             new = await self.dial()
             # Another task may have connected meanwhile: then use its connection.
             if self.is_closed or self._thread.connection is not connection:
-                new.lose(Unavailable("this client was closed"))
+                new.abort(Unavailable("this client was closed"))
                 return await self._connected()
             self._thread.connection = connection = new
             self._connections.add(connection)
@@ -443,7 +445,7 @@ class Stream:
         """Start the operation if it has not started yet."""
         if self._connection is None:
             connection = await self._client._connected()
-            self._number = connection.talk.ask(self._op, self._fields, owner=self)
+            self._number = connection.conversation.ask(self._op, self._fields, owner=self)
             self._connection = connection
             connection.send()
 
@@ -458,7 +460,7 @@ class Stream:
         self._is_awaited = True
         try:
             await connection.wait_for_message(self._number, self._timeout_s)
-            part = connection.talk.part(self._number)
+            part = connection.conversation.part(self._number)
         except ScuttledError:
             self._is_done = True
             connection.forget(self._number)
@@ -477,7 +479,7 @@ class Stream:
         The connection can still be used.
         """
         if self._connection is not None and self._connection.is_ours and not self._is_done:
-            talk = self._connection.talk
+            talk = self._connection.conversation
             if self._is_awaited:  # the waiting task receives the daemon's `end`
                 talk.forget(talk.ask("cancel", {"stream": self._number}))
             else:

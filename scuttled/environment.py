@@ -21,8 +21,8 @@ import trio
 
 from scuttled.config.settings import Config
 from scuttled.runtime import systemd, threads
-from scuttled.runtime.children import DEVNULL, PIPE, POLL_S, Child, own_command
-from scuttled.runtime.machine import machine_marks, own_addresses, read_clocks, read_proc
+from scuttled.runtime.children import DEVNULL, PIPE, POLL_S, Child, scuttled_command
+from scuttled.runtime.machine import local_addresses, machine_marks, read_clocks, read_proc
 from scuttled.runtime.signals import Signals
 from scuttled.runtime.wakeup import InlineBatch, short_waits, sleep_to_next_period
 from scuttled.transport.keys import make_keyring
@@ -65,7 +65,7 @@ class Environment:
     # Functions that need no state. A simulation replaces them by methods.
     now = staticmethod(read_clocks)
     machine_marks = staticmethod(machine_marks)
-    own_addresses = staticmethod(own_addresses)
+    local_addresses = staticmethod(local_addresses)
     has_address = staticmethod(has_address)
     look_up = staticmethod(look_up)
     first_byte = staticmethod(first_byte)
@@ -91,11 +91,11 @@ class Environment:
         """Handle the daemon's signals while the context is open."""
         return Signals().installed()
 
-    async def beside(
+    async def run_blocking(
         self, work: Callable[..., T], *args: object, limiter: trio.CapacityLimiter | None = None
     ) -> T:
-        """Run blocking work in a thread, if there is one; see `threads.beside`."""
-        return await threads.beside(partial(work, *args), limiter=limiter)
+        """Run blocking work in a thread, if there is one; see `threads.in_thread_or_inline`."""
+        return await threads.in_thread_or_inline(partial(work, *args), limiter=limiter)
 
     async def run_scuttled(self, args: Sequence[str], on_line: Callable[[bool, str], None]) -> int:
         """Run `scuttled` with the arguments `args` and return its exit code. Raises OSError.
@@ -105,7 +105,7 @@ class Environment:
         it finds its output closed.
         """
         env = {k: v for k, v in self.environ.items() if not k.startswith(_DAEMON_VARIABLES)}
-        argv = [*own_command(), *args]
+        argv = [*scuttled_command(), *args]
         child = Child(argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=env)
         assert child.stdout is not None
         assert child.stderr is not None
@@ -124,7 +124,7 @@ class Environment:
 
     # --- limits ---
 
-    def descriptors(self, wanted: int) -> int:
+    def raise_descriptor_limit(self, wanted: int) -> int:
         """Allow this process to open `wanted` files, as far as the machine permits.
 
         Each connection takes one, and the soft limit is often 1,024, for programs that use
@@ -149,7 +149,7 @@ class Environment:
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return used, 0 if soft == resource.RLIM_INFINITY else soft
 
-    def settled(self) -> None:
+    def tune_for_serving(self) -> None:
         """Tune the interpreter for serving, once the daemon has loaded its state.
 
         That state lives as long as the process, so the garbage collector need not scan it.

@@ -26,12 +26,12 @@ class FrameReader:
         self._buffer = bytearray()
 
     @property
-    def halfway(self) -> int:
+    def buffered_bytes(self) -> int:
         """Number of received bytes of an incomplete frame."""
         return len(self._buffer)
 
     @property
-    def awaited(self) -> int:
+    def expected_bytes(self) -> int:
         """Size of the body of the incomplete frame, or 0 if its header is not complete."""
         if len(self._buffer) < HEADER_BYTES:
             return 0

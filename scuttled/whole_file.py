@@ -30,7 +30,7 @@ def read_text(path: Path) -> str | None:
         raise StorageError(f"can't read {path}: {error.strerror}") from error
 
 
-def unfinished_of(path: str | os.PathLike[str]) -> str:
+def temporary_path(path: str | os.PathLike[str]) -> str:
     """Return the name that the new content of a file has while it is written."""
     folder, name = os.path.split(path)
     return os.path.join(folder, f".{name}.scuttled-new")
@@ -46,7 +46,7 @@ def replacing(
 ) -> Iterator[BinaryIO]:
     """Yield a file that replaces the one at `path` when the block ends without an error.
 
-    Until then its name is `unfinished`, by default that of `unfinished_of`, which only one writer
+    Until then its name is `unfinished`, by default that of `temporary_path`, which only one writer
     may use at a time. After an error that file is removed, and `path` is unchanged. With `durable`,
     the content is on disk before the old file is replaced; see also `sync_folder`. If `path` is a
     mount, see `put_in_place`.
@@ -54,7 +54,7 @@ def replacing(
     Without a `mode`, the file keeps the owner, group and mode of the one that it replaces. If there
     is none, only its owner may read it, since most of these files hold keys and values.
     """
-    unfinished = unfinished or unfinished_of(path)
+    unfinished = unfinished or temporary_path(path)
     with suppress(FileNotFoundError):
         os.unlink(unfinished)  # left by a writer that was killed
     # Create the file within the `try`: a signal may interrupt right after that.
@@ -62,7 +62,7 @@ def replacing(
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         with os.fdopen(os.open(unfinished, flags, mode or 0o600), "wb") as file:
             if mode is None:
-                keep_rights(path, file.fileno())
+                copy_permissions(path, file.fileno())
             yield file
             file.flush()
             if durable:
@@ -101,7 +101,7 @@ def put_in_place(new: str | os.PathLike[str], path: str | os.PathLike[str]) -> N
         os.unlink(new)
 
 
-def keep_rights(path: str | os.PathLike[str], fd: int) -> None:
+def copy_permissions(path: str | os.PathLike[str], fd: int) -> None:
     """Give the open file `fd` the owner, group and mode of the one at `path`, if there is one."""
     try:
         old = os.stat(path)

@@ -29,7 +29,7 @@ _COPY_IN_MEMORY_BYTES = 8 << 20
 _COPY_PIECE_BYTES = 1 << 20
 
 
-def name_of(path: str) -> str:
+def input_name(path: str) -> str:
     """Return the name of an input for messages."""
     return "standard input" if path == "-" else path
 
@@ -68,7 +68,9 @@ def open_to_reread(path: str) -> Iterator[IO[bytes]]:
                 try:
                     copy.write(piece)
                 except OSError as error:
-                    message = f"cannot copy {name_of(path)} to a temporary file: {error.strerror}"
+                    message = (
+                        f"cannot copy {input_name(path)} to a temporary file: {error.strerror}"
+                    )
                     hint = "set TMPDIR to another directory"
                     raise StorageError(message, hint=hint) from error
             yield copy
@@ -112,9 +114,9 @@ def read_piece(file: BinaryIO, path: str, limit: int) -> bytes:
         piece: bytes = file.read1(limit)  # type: ignore[attr-defined]
         return piece
     except IsADirectoryError as error:
-        raise NoInput(f"cannot read {name_of(path)}: it is a directory") from error
+        raise NoInput(f"cannot read {input_name(path)}: it is a directory") from error
     except OSError as error:
-        raise StorageError(f"cannot read {name_of(path)}: {error.strerror}") from error
+        raise StorageError(f"cannot read {input_name(path)}: {error.strerror}") from error
 
 
 def read_input(path: str, limit: int) -> bytes:
@@ -126,7 +128,7 @@ def read_input(path: str, limit: int) -> bytes:
     return content
 
 
-def text_of(content: bytes) -> str:
+def decode_text(content: bytes) -> str:
     """Decode a text file in any of the usual encodings. Raises DataError if it is not text."""
     try:
         return content.decode(encoding_of([content]))
@@ -188,7 +190,7 @@ def writing(path: str) -> Iterator[None]:
 
 
 @contextmanager
-def open_whole(path: str, *, durable: bool = True) -> Iterator[BinaryIO]:
+def open_atomically(path: str, *, durable: bool = True) -> Iterator[BinaryIO]:
     """Open a file to write atomically: it appears at `path` if the block ends without an error.
 
     An existing pipe or device (/dev/stdout) is written to directly. With `durable`, the new file is

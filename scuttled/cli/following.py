@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 # --- signals ---
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-LONG_S = 30.0  # a command that runs longer is reported
+SLOW_COMMAND_S = 30.0  # a command that runs longer is reported
 CHUNK_BYTES = 4096  # PIPE_BUF of Linux: after poll(), a pipe takes this much without blocking
 _LIMIT_S_MAX = 2_000_000.0  # 23 days: the maximum of poll(2); a longer limit is ignored
 
@@ -116,7 +116,7 @@ class DeferredSignals:
             )
         except OSError as error:
             raise UsageError(f"cannot run {argv[0]!r}: {error.strerror}") from error
-        timer = Timer(LONG_S, is_long, [child.target])
+        timer = Timer(SLOW_COMMAND_S, is_long, [child.target])
         timer.start()
         try:
             for number in self._received[received_before:]:  # they came while it was started
@@ -227,13 +227,13 @@ def stdout_fd() -> int:
 
 NO_RECONNECT = option("--no-reconnect", "Exit with 69 if the daemon stops; do not wait for it.")
 
-Ask = Callable[[Client], Stream]  # sends the request for the rows after the last one handled
+OpenStream = Callable[[Client], Stream]  # sends the request for the rows after the last one handled
 
 
-def parts(
+def follow_stream(
     settings: Settings,
     signals: DeferredSignals,
-    ask: Ask,
+    ask: OpenStream,
     *,
     until: float | None = None,
     reconnect: bool,
@@ -243,7 +243,7 @@ def parts(
     A signal takes effect only during a wait. Ends at `until`, in seconds of the monotonic clock.
     With `reconnect`, a lost daemon is awaited.
     """
-    absence = Absence(settings, signals)
+    absence = Outage(settings, signals)
     with settings.connect() as client:
         while True:
             try:
@@ -272,7 +272,7 @@ def parts(
                     return
 
 
-class Absence:
+class Outage:
     """The time without a daemon: reported once, with pauses between attempts to connect."""
 
     def __init__(self, settings: Settings, signals: DeferredSignals) -> None:

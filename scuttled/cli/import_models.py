@@ -47,7 +47,7 @@ def is_restorable(data_type: str, state: Any) -> bool:
     return False
 
 
-def calls(data_type: str, state: Any) -> Iterator[tuple[str, list[Any]]]:
+def restore_calls(data_type: str, state: Any) -> Iterator[tuple[str, list[Any]]]:
     """Yield the operations, with their arguments, that give an empty model this state."""
     match data_type:
         case "value" if state is not None:

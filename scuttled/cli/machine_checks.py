@@ -33,9 +33,9 @@ from scuttled.errors import (
     not_installed,
 )
 from scuttled.node.timekeeping import PLAUSIBLE_MS
-from scuttled.runtime.machine import account, memory_limit, read_clocks, read_proc
+from scuttled.runtime.machine import memory_limit, read_clocks, read_proc, user_name
 from scuttled.runtime.systemd import service_of
-from scuttled.storage.directory import FILE, LOCK, of_others
+from scuttled.storage.directory import FILE, LOCK, foreign_files
 from scuttled.storage.storage import CHECKPOINT_BYTES
 from scuttled.transport.keys import FILE as KEY
 from scuttled.units import format_bytes, format_duration, format_names
@@ -306,9 +306,9 @@ def state(context: CheckContext) -> Iterator[Symptom]:
         )
         faults.append(Symptom("key", "fail", message, f"chmod 0600 {quote(str(key))}"))
     # A daemon that once ran as root leaves files that the owner of the directory does not own.
-    foreign = [] if context.is_up else of_others(data, status.st_uid)
+    foreign = [] if context.is_up else foreign_files(data, status.st_uid)
     if foreign:
-        user = account(status.st_uid)
+        user = user_name(status.st_uid)
         message = f"{data} belongs to {user}, but some of its files do not: {', '.join(foreign)}"
         faults.append(Symptom("state", "fail", message, f"sudo chown -R {user}: {quoted}"))
     yield from faults or [Symptom("state", "ok", f"{data}, mode {mode:04o}")]
@@ -464,7 +464,7 @@ def _describe_rights(path: str, status: os.stat_result) -> str:
     group = str(status.st_gid)
     with suppress(KeyError):
         group = grp.getgrgid(status.st_gid).gr_name
-    return f"{path}, {account(status.st_uid)}:{group}, mode {stat.S_IMODE(status.st_mode):04o}"
+    return f"{path}, {user_name(status.st_uid)}:{group}, mode {stat.S_IMODE(status.st_mode):04o}"
 
 
 # --- the members of its cluster ---

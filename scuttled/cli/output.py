@@ -29,7 +29,7 @@ def is_tty() -> bool:
     return sys.stdout is not None and sys.stdout.isatty()
 
 
-def is_watched() -> bool:
+def stderr_is_tty() -> bool:
     """Return True if stderr is a terminal, so that a person reads our messages."""
     return sys.stderr is not None and sys.stderr.isatty()
 
@@ -157,7 +157,7 @@ def table(
         return escape(cell) if columns is None else cut(escape(cell), columns)
 
     escaped = [[prepare(cell) for cell in row] for row in [header, *rows]]
-    widths = [max(map(span, cells)) for cells in zip(*escaped, strict=True)]
+    widths = [max(map(display_width, cells)) for cells in zip(*escaped, strict=True)]
     if columns is not None:
         if rows and _row_width(widths) > columns:
             has_content = [set(cells[1:]) != {"-"} for cells in zip(*escaped, strict=True)]
@@ -186,22 +186,22 @@ def _row_width(widths: Sequence[int]) -> int:
 def pad(cell: str, size: int) -> str:
     """Return a cell of exactly `size` columns: cut, or filled with spaces."""
     cell = cut(cell, size)
-    return cell + " " * (size - span(cell))
+    return cell + " " * (size - display_width(cell))
 
 
 def cut(cell: str, size: int) -> str:
     """Return at most `size` columns of a cell. The last one is … if something is cut off."""
     if size <= 0:
         return ""
-    if len(cell) <= _CHARS_PER_COLUMN_MAX * size and span(cell) <= size:
+    if len(cell) <= _CHARS_PER_COLUMN_MAX * size and display_width(cell) <= size:
         return cell
     # Combining marks take no column, but too many would be drawn over the lines above.
     cell = cell[: _CHARS_PER_COLUMN_MAX * size]
-    fitting = takewhile(size.__gt__, accumulate(map(span, cell)))
+    fitting = takewhile(size.__gt__, accumulate(map(display_width, cell)))
     return cell[: len([*fitting])] + "…"
 
 
-def span(cell: str) -> int:
+def display_width(cell: str) -> int:
     """Return the number of columns on a terminal, where characters take 0, 1 or 2."""
     if cell.isascii():
         return len(cell)

@@ -22,7 +22,7 @@ class Progress:
     def __init__(self, label: str, length: int, settings: Settings) -> None:
         self._label = label
         self._length = length
-        self._is_enabled = not settings.quiet and output.is_watched()
+        self._is_enabled = not settings.quiet and output.stderr_is_tty()
         self._draw_at = time.monotonic() + _DELAY_S  # when the bar is drawn next
         self._pending = 0  # units that are done, but not on the bar yet
         self._bar: Any = None
@@ -35,7 +35,7 @@ class Progress:
             self._bar.update(self._pending)
             self._bar.__exit__(None, None, None)
 
-    def over(self, pieces: Iterable[S]) -> Iterator[S]:
+    def track(self, pieces: Iterable[S]) -> Iterator[S]:
         """Yield `pieces`, and advance by the length of each once it is processed."""
         for piece in pieces:
             yield piece

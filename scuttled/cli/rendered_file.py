@@ -34,7 +34,7 @@ from scuttled.cli.following import DeferredSignals
 from scuttled.cli.settings import Settings
 from scuttled.errors import CantCreate, DataError, TimedOut, UsageError
 from scuttled.units import format_duration
-from scuttled.whole_file import keep_rights, put_in_place, replacing, sync_folder
+from scuttled.whole_file import copy_permissions, put_in_place, replacing, sync_folder
 
 NEW_FILE_MODE = 0o644  # readable for programs that run as other users
 _PLACEHOLDER = "{}"  # stands for the path of the new file in a check
@@ -251,7 +251,7 @@ class _Replacement:
         except OSError:  # it is a mount, or the file system has no hard links
             with replacing(self._old, f"{self._old}-copy") as copy, open(self.path, "rb") as old:
                 shutil.copyfileobj(old, copy)
-                keep_rights(self.path, copy.fileno())
+                copy_permissions(self.path, copy.fileno())
 
     def roll_back(self) -> bool:
         """Restore the old file. Returns False if there is nothing to undo."""
@@ -305,10 +305,10 @@ def _private_folder() -> str:
 
 def _format_owner(uid: int, gid: int) -> str:
     """Return USER:GROUP, as --owner takes it."""
-    from scuttled.runtime.machine import account
+    from scuttled.runtime.machine import user_name
 
     try:
         group = grp.getgrgid(gid).gr_name
     except KeyError:
         group = str(gid)
-    return f"{account(uid)}:{group}"
+    return f"{user_name(uid)}:{group}"

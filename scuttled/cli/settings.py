@@ -39,7 +39,7 @@ def join(words: Sequence[str]) -> str:
     return join(words)
 
 
-def as_typed(hint: str) -> str:
+def with_program_path(hint: str) -> str:
     """Return a hint for people so that it works when it is pasted.
 
     If it is a scuttled command and no scuttled is in the PATH, it gets the path that was typed.
@@ -74,21 +74,21 @@ class Settings:
         self.color = "auto"
         self.value_end = b""  # written after a value in a pipe; b"" leaves its exact bytes
         # Open connections by the paths that were tried, shared by all lines of a batch. Else None.
-        self.kept: dict[str, Client] | None = None
+        self.connections: dict[str, Client] | None = None
         self._client: Client | None = None  # the last one that `connect` returned
 
-    def of_line(self, kept: dict[str, Client]) -> "Settings":
-        """Return a copy for one line of a batch, which uses and adds connections in `kept`."""
+    def for_batch_line(self, kept: dict[str, Client]) -> "Settings":
+        """Return a copy for one line of a batch, which uses `connections` and adds to them."""
         line = Settings(self.environ)
         line.__dict__.update(self.__dict__)
         line.value_end = b"\n"
-        line.kept = kept
+        line.connections = kept
         return line
 
     @property
     def is_in_batch(self) -> bool:
         """True while a line of a batch runs: more lines may follow."""
-        return self.kept is not None
+        return self.connections is not None
 
     @property
     def model(self) -> str:
@@ -170,12 +170,12 @@ class Settings:
         Raises Unavailable if no daemon answers.
         """
         paths, timeout_s = self.paths(), self.timeout_s or TIMEOUT_S
-        if self.kept is None:
+        if self.connections is None:
             client = Client.connect(paths, timeout_s)
         else:
-            client = self.kept.get(str(paths)) or _KeptClient.connect(paths, timeout_s)
+            client = self.connections.get(str(paths)) or _KeptClient.connect(paths, timeout_s)
             client.timeout_s = timeout_s
-            self.kept[str(paths)] = client
+            self.connections[str(paths)] = client
         self._client = client
         if self.verbose:
             output.say(f"scuttled: connected to {client.path}")
@@ -215,7 +215,7 @@ class Settings:
         end = self._options_end
         return join(["scuttled", *self.words[:end], option, *self.words[end:]])
 
-    def command_for(self, word: str, replacement: str) -> str:
+    def command_replacing(self, word: str, replacement: str) -> str:
         """Return the current command line with `replacement` in place of the argument `word`."""
         indexes = [index for index in range(self._options_end) if self.words[index] == word]
         index = indexes[-1] if indexes else self.words.index(word, self._options_end)
@@ -229,7 +229,7 @@ class Settings:
     def advise(self, message: str, hint: str) -> None:
         """Write a message and a hint about an answer that may not be what the user wanted."""
         self.say(f"scuttled: {message}")
-        self.say(f"hint: {as_typed(hint)}")
+        self.say(f"hint: {with_program_path(hint)}")
 
     def with_options(self, hint: str) -> str:
         """Add --socket and -m, if they were given, to a hint that is a scuttled command."""
@@ -262,7 +262,7 @@ class Settings:
             return
         output.say(f"scuttled: {error.message}")
         if hint:
-            self.say(f"hint: {as_typed(hint)}")
+            self.say(f"hint: {with_program_path(hint)}")
 
     def report_end(self, code: int) -> None:
         """With JSON output, report that a signal ended the command, if `code` is that of one.
@@ -334,7 +334,7 @@ class Settings:
 
     def check_can_ask(self, what: str, *, yes: bool) -> None:
         """Raise UsageError if there is neither --yes nor a terminal. Called before any work."""
-        is_interactive = sys.stdin is not None and sys.stdin.isatty() and output.is_watched()
+        is_interactive = sys.stdin is not None and sys.stdin.isatty() and output.stderr_is_tty()
         if not (yes or is_interactive):
             raise UsageError(f"no terminal to ask for confirmation: use --yes to {what}")
 

@@ -58,7 +58,7 @@ class StateTemplate:
         self._environ = environ
         self._stamps: dict[str, Stamp] = {}  # by path, for the files of the last rendering
 
-    def has_news(self) -> bool:
+    def has_changed(self) -> bool:
         """Return True if one of its files was changed since the last call or rendering."""
         before = self._stamps
         self._stamps = {path: _stamp(path) for path in before}

@@ -37,7 +37,7 @@ from textual.widgets import Input
 from textual.worker import Worker
 
 from scuttled.cli import output
-from scuttled.cli.commands.status import facts_line, headlines, problems_of, screen
+from scuttled.cli.commands.status import detail_rows, diagnoses, facts_line, headlines
 from scuttled.cli.formatting import clock_time, escape, printable
 from scuttled.cli.top_lists import (
     Changes,
@@ -117,7 +117,7 @@ def line(text: str, width: int, style: Style = PLAIN) -> Strip:
 
 def folded(facts: Facts, width: int) -> list[str]:
     """Return labelled texts as lines of `width` columns. Texts are folded and never cut."""
-    longest = max((output.span(label) for label, _ in facts), default=0)
+    longest = max((output.display_width(label) for label, _ in facts), default=0)
     indent = min(longest, width // 2) + 2
     lines = []
     for label, text in facts:
@@ -208,7 +208,7 @@ def rate_line(rates: Mapping[str, Sequence[float]], width: int) -> str:
 def problem_lines(status: Fields, width: int, limit: int) -> list[str]:
     """Return the problems with their hints in at most `limit` lines. A cut is marked."""
     lines = []
-    for problem in problems_of(status):
+    for problem in diagnoses(status):
         hint = f"  hint: {problem['hint']}" if problem["hint"] else ""
         text = one_line(problem["words"] + hint)
         lines += wrap(text, max(width, _TEXT_WIDTH_MIN), subsequent_indent="    ")
@@ -468,7 +468,7 @@ class TopApp(App[int]):
     def action_status(self) -> None:
         if self._feed.status:
             first, *more = headlines(self._feed.status)
-            facts = [*(("", message) for message in more), *screen(self._feed.status)]
+            facts = [*(("", message) for message in more), *detail_rows(self._feed.status)]
             self.push_screen(Details(first, facts))
 
     def action_search(self) -> None:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from scuttled.aio import Client
 from scuttled.cli.commands.get import key_facts
 from scuttled.cli.commands.model import info_facts
-from scuttled.cli.commands.peers import address_cell, lag_cell, notes_of, rtt_cell, seen_cell
+from scuttled.cli.commands.peers import address_cell, lag_cell, peer_notes, rtt_cell, seen_cell
 from scuttled.cli.formatting import clock_time, short_revision
 from scuttled.cli.settings import ID_CHARS
 from scuttled.client.json_form import parse_json, revision
@@ -264,11 +264,11 @@ class Members(TopList):
             is_late = (member.get("lag_ms") or 0) >= _LATE_MS
             default = Urgency.WARNING if is_mute or is_late else Urgency.OK
             urgency = _PEER_URGENCY.get(state, default)
-            notes = notes_of(member)
+            notes = peer_notes(member)
             problem = problems.get(name) or problems.get(address)
             if problem is not None and urgency != Urgency.INACTIVE:
                 urgency = Urgency.ERROR
-                notes = notes or notes_of({"reason": problem["words"], "hint": problem["hint"]})
+                notes = notes or peer_notes({"reason": problem["words"], "hint": problem["hint"]})
             rtt_ms = member.get("rtt_ms")
             is_ambiguous = name_counts[name] > 1
             yield TopRow(

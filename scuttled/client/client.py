@@ -25,7 +25,7 @@ from weakref import WeakSet
 from scuttled.client.connection import SOCKET_PATH_BYTES_MAX as SOCKET_PATH_BYTES_MAX
 from scuttled.client.connection import SYSTEM_SOCKET, BlockingConnection, dial, unreachable
 from scuttled.client.protocol import Fields as Fields
-from scuttled.client.protocol import Later
+from scuttled.client.protocol import LazyModule
 from scuttled.client.protocol import Row as Row
 from scuttled.errors import Refused, ScuttledError, Unavailable, UsageError
 
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from scuttled.client.rows import StreamPart
     from scuttled.client.watching import KeyChange, KeyWatch
 else:
-    verbs = Later("scuttled.client.verbs")
-    watching = Later("scuttled.client.watching")
+    verbs = LazyModule("scuttled.client.verbs")
+    watching = LazyModule("scuttled.client.watching")
 
 TIMEOUT_S = 5.0  # idle time: how long no byte may be received or sent, not the length of a call
 KEY_BYTES_MAX = 4096  # docs/control.md; for callers that can name the line with a longer key
@@ -49,7 +49,9 @@ _WINDOW = 256  # requests in flight in a pipeline; the daemon processes them tog
 BATCHES = 8  # requests in flight if each has many keys; after an interruption their fate is unknown
 _BURST_BYTES = 64 << 10  # maximum size of a write in a pipeline
 _SLOW_S = 0.001  # if an iterable takes longer to yield a request, earlier ones are sent meanwhile
-_TURN_S = 0.05  # how long a request waits for another thread's before it opens a new connection
+_LOCK_WAIT_S = (
+    0.05  # how long a request waits for another thread's before it opens a new connection
+)
 
 
 def socket_paths(explicit: str | None, environ: Mapping[str, str]) -> list[str]:
@@ -137,7 +139,7 @@ class Client:
     def interrupt(self) -> None:
         """Close all connections. Threads that wait for a reply get Unavailable."""
         for connection in list(self._connections):
-            connection.lose(Unavailable(f"this program has closed its connection to {self.path}"))
+            connection.abort(Unavailable(f"this program has closed its connection to {self.path}"))
 
     def fileno(self) -> int:
         """Return a file descriptor for `poll`. It is readable when a stream may have new rows."""
@@ -145,19 +147,19 @@ class Client:
 
     def is_idle(self) -> bool:
         """Return True if no request is open and the daemon accepts new ones."""
-        return self._connection.talk.is_idle and self._connection.is_good()
+        return self._connection.conversation.is_idle and self._connection.is_usable()
 
     @property
     def daemon(self) -> Fields:
         """The daemon's description of itself (node, name, version, ...); {} before it replies."""
-        return self._connection.talk.daemon
+        return self._connection.conversation.daemon
 
     def hello(self) -> Fields:
         """Return the daemon's description of itself. Requests it if there was no reply yet."""
         if not self.daemon:
-            with self._taken() as connection:
+            with self._locked_connection() as connection:
                 connection.transmit(self.timeout_s)
-                while not connection.talk.daemon:
+                while not connection.conversation.daemon:
                     connection.fetch(self.timeout_s)
         return self.daemon
 
@@ -174,7 +176,7 @@ class Client:
         daemon's error, TimedOut, or Unavailable if the daemon closed the connection.
         """
         timeout_s = self.timeout_s if wait_s == -1.0 else wait_s
-        with self._taken() as connection:
+        with self._locked_connection() as connection:
             return connection.answer(connection.ask(op, fields, timeout_s), timeout_s)
 
     def begin(self, op: str, **fields: object) -> Callable[[], Fields]:
@@ -182,18 +184,18 @@ class Client:
 
         That function returns and raises the same as `request`. Replies may be awaited in any order.
         """
-        with self._taken() as connection:
+        with self._locked_connection() as connection:
             number = connection.ask(op, fields, self.timeout_s)
 
         def answer() -> Fields:
-            with connection.taken():
+            with connection.locked():
                 return connection.answer(number, self.timeout_s)
 
         return answer
 
     def stream(self, op: str, *, live: bool = False, **fields: object) -> "Stream":
         """Start an operation that returns rows. If `live`, there is no timeout between rows."""
-        with self._taken() as connection:
+        with self._locked_connection() as connection:
             return Stream(connection, op, fields, self.timeout_s, live=live)
 
     def pipeline(
@@ -210,7 +212,7 @@ class Client:
 
         def send() -> None:
             try:
-                with connection.taken():
+                with connection.locked():
                     connection.transmit(self.timeout_s)
             except Unavailable:
                 pass  # raised again when the replies are read
@@ -219,7 +221,7 @@ class Client:
             """Send what was asked, and wait for replies until only `rest` are missing."""
             send()
             while len(waiting) > rest:
-                with connection.taken():
+                with connection.locked():
                     answer = connection.answer(waiting[0], self.timeout_s)
                 waiting.popleft()
                 yield answer
@@ -229,21 +231,23 @@ class Client:
             for op, fields in requests:
                 is_slow = time.monotonic() - asked_s > _SLOW_S
                 if not waiting:
-                    connection = self._taken()
+                    connection = self._locked_connection()
                     connection.lock.release()
-                with connection.taken():
-                    waiting.append(connection.talk.ask(op, fields, self.timeout_s))
+                with connection.locked():
+                    waiting.append(connection.conversation.ask(op, fields, self.timeout_s))
                 if len(waiting) >= window:
                     yield from answers(window // 2)
-                elif is_slow or len(connection.talk.outgoing) >= _BURST_BYTES:
+                elif is_slow or len(connection.conversation.outgoing) >= _BURST_BYTES:
                     send()
                 asked_s = time.monotonic()
             yield from answers(0)
         finally:
-            if connection.talk.outgoing:  # requests before one that failed are still carried out
+            if (
+                connection.conversation.outgoing
+            ):  # requests before one that failed are still carried out
                 send()
             for number in waiting:
-                connection.talk.forget(number)
+                connection.conversation.forget(number)
 
     # -- simple methods
 
@@ -271,7 +275,7 @@ class Client:
 
         They are written in batches of some hundred. After an error, earlier batches remain written.
         """
-        with self._taken():
+        with self._locked_connection():
             for _ in self.pipeline(verbs.loads(mapping, model), window=BATCHES):
                 pass
 
@@ -289,7 +293,7 @@ class Client:
         Many keys are deleted in batches. After an error, earlier batches remain deleted.
         """
         requests = (("del", {"model": model, "keys": part}) for part in verbs.in_parts(keys))
-        with self._taken():
+        with self._locked_connection():
             return sum(done["count"] for done in self.pipeline(requests, window=BATCHES))
 
     def keys(self, pattern: str = "", *, model: str = "default") -> list[str]:
@@ -302,7 +306,7 @@ class Client:
 
     def _list(self, pattern: str, model: str, *, values: bool) -> "list[tuple[str, Any]]":
         fields = {"model": model, "pattern": pattern, "values": values}
-        with self._taken() as connection:
+        with self._locked_connection() as connection:
             stream = Stream(connection, "list", fields, self.timeout_s)
             try:
                 return verbs.listed(stream)
@@ -321,8 +325,8 @@ class Client:
         watch = watching.KeyWatch(patterns, model, snapshot, after)
         return ChangeStream(Client.connect([self.path], self.timeout_s), watch)
 
-    def _taken(self) -> BlockingConnection:
-        """Return a locked connection for the next request: `with self._taken() as connection`.
+    def _locked_connection(self) -> BlockingConnection:
+        """Return a locked connection for the next request: `with self._locked_connection()`.
 
         This is a new one if the last one was lost, or if it stays in use by another thread or by
         code that a signal handler has interrupted. Open requests on the old one continue.
@@ -332,8 +336,8 @@ class Client:
         connection = None
         while self._connection is not connection:  # another thread may open a new one meanwhile
             connection = self._connection
-            if connection.is_ours and connection.lock.acquire(timeout=_TURN_S):
-                if connection.is_good():
+            if connection.is_of_this_process and connection.lock.acquire(timeout=_LOCK_WAIT_S):
+                if connection.is_usable():
                     return connection
                 connection.release()
         try:
@@ -345,10 +349,10 @@ class Client:
         self._connections.add(connection)
         before = self._connection  # may be a new one of another thread by now
         self._connection = connection
-        before.leave()
+        before.retire()
         if self.is_closed:  # by another thread, before it could see this connection
             self.interrupt()
-        return connection.taken()
+        return connection.locked()
 
 
 class Stream:
@@ -371,7 +375,7 @@ class Stream:
         self.end: Fields | None = None
         """The fields of the daemon's `end`; None before it and after `close`."""
         self._connection = connection
-        self._talk = connection.talk
+        self._conversation = connection.conversation
         self._timeout_s = timeout_s
         self._is_live = live
         self._is_closed = False
@@ -394,10 +398,10 @@ class Stream:
         Returns None if the stream was closed. Without `waits`, also returns None if no part has
         arrived yet.
         """
-        talk = self._talk
+        talk = self._conversation
         try:
             while self.running() and not self.buffered():
-                with self._connection.taken() as connection:
+                with self._connection.locked() as connection:
                     if self.buffered():  # another thread has received it
                         break
                     # A live stream may be silent for long, but the greeting must come in time.
@@ -423,11 +427,11 @@ class Stream:
 
     def running(self) -> bool:
         """Return True while rows may still come."""
-        return self._talk.is_open(self._number)
+        return self._conversation.is_open(self._number)
 
     def buffered(self) -> bool:
         """Return True if `poll` can return rows without reading from the socket."""
-        return self._talk.has_news(self._number)
+        return self._conversation.has_news(self._number)
 
     def close(self) -> None:
         """End the operation early. The connection can still be used.
@@ -440,20 +444,20 @@ class Stream:
         if not self.running():
             return
         try:
-            if connection.is_ours and connection.lock.acquire(timeout=_TURN_S):
+            if connection.is_of_this_process and connection.lock.acquire(timeout=_LOCK_WAIT_S):
                 with connection:
                     connection.check()
-                    self._talk.cancel(self._number)
+                    self._conversation.cancel(self._number)
                     connection.transmit(self._timeout_s)
                     return
         except Unavailable:
             pass
         self.forget()
-        connection.lose(Unavailable("the stream was closed"))
+        connection.abort(Unavailable("the stream was closed"))
 
     def forget(self) -> None:
         """Ignore everything that still arrives for this stream."""
-        self._talk.forget(self._number)
+        self._conversation.forget(self._number)
 
 
 class ChangeStream:

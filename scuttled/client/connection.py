@@ -112,9 +112,9 @@ class Connection:
     def __init__(self, sock: socket.socket, path: str) -> None:
         self._sock = sock
         self._path = path
-        self.talk = Conversation()
+        self.conversation = Conversation()
         # Why the connection has ended; None while it has not. Only the first reason is kept.
-        self.lost: ScuttledError | None = None
+        self.abort_reason: ScuttledError | None = None
         # True while bytes are moved. It stays True if an exception has interrupted that. Some bytes
         # are then missing, so no others may follow.
         self._is_busy = False
@@ -124,30 +124,30 @@ class Connection:
         self._process = os.getpid()
 
     @property
-    def is_ours(self) -> bool:
+    def is_of_this_process(self) -> bool:
         """False in a forked child process, which would receive replies meant for its parent."""
         return self._process == os.getpid()
 
-    def is_good(self) -> bool:
+    def is_usable(self) -> bool:
         """Return True if the connection can be used for another request.
 
         While no request is open, this call notices that the daemon has closed it.
         """
         if not self._is_awaited:
             self.receive()
-        return not self._is_busy and self.lost is None
+        return not self._is_busy and self.abort_reason is None
 
     def check(self) -> None:
         """Raise the reason if the connection can no longer be used."""
         if self._is_busy:
             raise Unavailable(f"an exception interrupted the use of the connection to {self._path}")
-        if self.lost is not None:
-            raise self.lost.with_traceback(None)
+        if self.abort_reason is not None:
+            raise self.abort_reason.with_traceback(None)
 
     def send(self) -> None:
         """Send as much of the outgoing data as the socket accepts. The rest stays there."""
-        outgoing = self.talk.outgoing
-        if not outgoing or self._is_busy or self.lost is not None:
+        outgoing = self.conversation.outgoing
+        if not outgoing or self._is_busy or self.abort_reason is not None:
             return
         self._is_busy = True
         is_closed = False
@@ -162,11 +162,11 @@ class Connection:
             while self.receive():
                 pass  # one of the last replies may explain why the daemon closed the connection
             why = "daemon closed the connection during a request"
-            self.lose(Unavailable(why, hint="scuttled doctor"))
+            self.abort(Unavailable(why, hint="scuttled doctor"))
 
     def receive(self) -> bool:
         """Assign the data that has arrived to its requests. Returns False if there was none."""
-        if self._is_busy or self.lost is not None:
+        if self._is_busy or self.abort_reason is not None:
             return False
         has_come = False
         why: ScuttledError | None = None
@@ -175,7 +175,7 @@ class Connection:
             data = self._sock.recv(_RECEIVE_BYTES)
             if not data:
                 raise ConnectionResetError
-            self.notify(self.talk.receive(data))
+            self.notify(self.conversation.receive(data))
             has_come = True
         except BlockingIOError:
             pass
@@ -186,76 +186,78 @@ class Connection:
             why = error
         self._is_busy = False
         if why is not None:
-            self.lose(why)
+            self.abort(why)
         return has_come
 
     def notify(self, numbers: list[int]) -> None:
         """Called with the numbers of the requests for which messages have arrived."""
 
-    def lose(self, why: ScuttledError) -> None:
+    def abort(self, why: ScuttledError) -> None:
         """End the connection, from any thread. Callers that wait for a reply get the reason."""
-        if self.lost is None:
-            self.lost = why
+        if self.abort_reason is None:
+            self.abort_reason = why
             if self._process == os.getpid():  # a child must not shut down its parent's connection
                 try:
                     self._sock.shutdown(socket.SHUT_RDWR)  # wakes up the threads that wait
                 except OSError:
                     pass  # the daemon has closed it already
-        self.close_if_lost()
+        self.close_if_aborted()
 
-    def close_if_lost(self) -> None:
+    def close_if_aborted(self) -> None:
         """Close the socket of a lost connection, unless it is in use. Its user closes it then."""
-        if self.lost is not None and not (self._is_busy or self._is_awaited):
+        if self.abort_reason is not None and not (self._is_busy or self._is_awaited):
             self._sock.close()
 
 
 class BlockingConnection(Connection):
-    """A connection whose callers wait. They must hold the lock: `with connection.taken(): ...`"""
+    """A connection whose callers wait. They must hold the lock: `with connection.locked(): ...`"""
 
     def __init__(self, sock: socket.socket, path: str) -> None:
         super().__init__(sock, path)
         self.lock = RLock()
         # True if new requests have to use another connection. Open ones continue, and the last of
         # them closes this one.
-        self._is_left = False
+        self._is_retired = False
 
     def __enter__(self) -> "Self":
-        """Return the connection. `taken` or `Client._taken` has already acquired the lock."""
+        """Return the connection. `locked` or the client has already acquired the lock."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is not None and not issubclass(kind, ScuttledError):
-            self._is_left = True  # the daemon may still be working on the request that was given up
+            self._is_retired = (
+                True  # the daemon may still be working on the request that was given up
+            )
             if self._is_busy:
                 self._is_busy = False
-                self.lose(Unavailable("an exception interrupted the use of the connection"))
+                self.abort(Unavailable("an exception interrupted the use of the connection"))
         self.release()
 
     def release(self) -> None:
         """Release the lock, and close the connection if it is no longer needed."""
-        if self._is_left and (self.talk.is_idle or not self.is_ours):
-            self.lose(Unavailable("the connection was replaced by another one"))
-        elif self.lost is not None:  # by another thread, while this one used it
-            self.close_if_lost()
+        if self._is_retired and (self.conversation.is_idle or not self.is_of_this_process):
+            self.abort(Unavailable("the connection was replaced by another one"))
+        elif self.abort_reason is not None:  # by another thread, while this one used it
+            self.close_if_aborted()
         self.lock.release()
 
-    def taken(self) -> "Self":
+    def locked(self) -> "Self":
         """Acquire the lock, for use with `with`. Raises Unavailable in a forked child process."""
-        if not self.is_ours:
+        if not self.is_of_this_process:
             raise Unavailable("the request was sent before fork(); its reply goes to the parent")
         self.lock.acquire()
         return self
 
-    def is_good(self) -> bool:
-        return not (self._is_left or self._is_awaited) and super().is_good()
+    def is_usable(self) -> bool:
+        return not (self._is_retired or self._is_awaited) and super().is_usable()
 
     def fileno(self) -> int:
         """Return the file descriptor of the socket."""
         return self._sock.fileno()
 
-    def leave(self) -> None:
+    def retire(self) -> None:
         """Accept no new requests, and close the connection once all open ones are answered."""
-        self._is_left = True
+        self._is_retired = True
         if self.lock.acquire(blocking=False):
             self.release()
 
@@ -268,22 +270,22 @@ class BlockingConnection(Connection):
 
     def ask(self, op: str, fields: Fields, timeout_s: float | None, owner: object = None) -> int:
         """Send a request and return its number."""
-        number = self.talk.ask(op, fields, timeout_s, owner)
+        number = self.conversation.ask(op, fields, timeout_s, owner)
         try:
             self.transmit(timeout_s)
         except BaseException:
-            self.talk.forget(number)
+            self.conversation.forget(number)
             raise
         return number
 
     def answer(self, number: int, timeout_s: float | None) -> Fields:
         """Wait for the `ok` map of a request. Raises the daemon's error, or TimedOut."""
         try:
-            while (answer := self.talk.answer(number)) is None:
+            while (answer := self.conversation.answer(number)) is None:
                 self.fetch(timeout_s)
             return answer
         except BaseException:
-            self.talk.forget(number)
+            self.conversation.forget(number)
             raise
 
     def transmit(self, timeout_s: float | None) -> None:
@@ -291,14 +293,16 @@ class BlockingConnection(Connection):
         self.check()
         try:
             self.send()
-            while self.talk.outgoing and self.lost is None:
+            while self.conversation.outgoing and self.abort_reason is None:
                 self._wait(select.POLLIN | select.POLLOUT, timeout_s)
                 self.receive()  # the daemon may accept no more requests until its replies are read
                 self.send()
         finally:
-            if self.talk.outgoing:  # half a request was sent: the next would be read as its rest
-                self.lose(Unavailable("a request was given up before it was sent"))
-        if self.talk.outgoing:
+            if (
+                self.conversation.outgoing
+            ):  # half a request was sent: the next would be read as its rest
+                self.abort(Unavailable("a request was given up before it was sent"))
+        if self.conversation.outgoing:
             self.check()
 
     def fetch(self, timeout_s: float | None, *, waits: bool = True) -> bool:
@@ -320,12 +324,12 @@ class BlockingConnection(Connection):
         timeout_ms = None if timeout_s is None else min(timeout_s * 1000, _POLL_MS_MAX)
         self._is_awaited = True  # from now on, no other thread closes the socket
         try:
-            if self.lost is not None:
+            if self.abort_reason is not None:
                 return
             poll.register(self._sock, events)
             if poll.poll(timeout_ms):
                 return
         finally:
             self._is_awaited = False
-        self._is_left = True  # the daemon may be stuck, and would delay new requests
+        self._is_retired = True  # the daemon may be stuck, and would delay new requests
         raise timed_out(timeout_s)

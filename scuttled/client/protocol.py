@@ -34,7 +34,7 @@ WAIT_MS_MAX = 7 * 86_400_000  # for which a request may ask the daemon to wait f
 JOIN_MS_MAX = 3_600_000  # the same for `join`
 
 
-class Later:
+class LazyModule:
     """A module that is imported when something of it is first used, since most commands use none.
 
     To import it in a function instead would take 3 us at each call.
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
     from scuttled.client import rows as stream_rows
 else:
-    stream_rows = Later("scuttled.client.rows")
+    stream_rows = LazyModule("scuttled.client.rows")
 
 Message = dict[str, "Any"]
 Row = list["Any"]
@@ -227,10 +227,10 @@ class Conversation:
     def _handle(self, message: Message) -> None:
         """Handle the reply to the greeting, or an error that belongs to no request."""
         if "error" in message:
-            raise _from_daemon(message["error"])
+            raise _decode_error(message["error"])
         greeting = message.get("ok")
         if not isinstance(greeting, dict) or not greeting:
-            raise RemoteProtocolError(f"unexpected greeting from the daemon: {_shown(message)}")
+            raise RemoteProtocolError(f"unexpected greeting from the daemon: {_excerpt(message)}")
         self.daemon = greeting
 
     @property
@@ -265,10 +265,10 @@ class Conversation:
         if type(answer) is dict:
             return answer
         if "error" in message:
-            raise _from_daemon(message["error"])
+            raise _decode_error(message["error"])
         if "rows" in message or "end" in message:
             raise UsageError("this operation returns rows: use `stream` instead of `request`")
-        raise RemoteProtocolError(f"unexpected answer from the daemon: {_shown(message)}")
+        raise RemoteProtocolError(f"unexpected answer from the daemon: {_excerpt(message)}")
 
     def part(self, number: int) -> "stream_rows.StreamPart | None":
         """Return the next part of a stream, or None if it has not arrived yet.
@@ -281,7 +281,7 @@ class Conversation:
         message = messages[0]
         if "error" in message:
             self.forget(number)
-            raise _from_daemon(message["error"])
+            raise _decode_error(message["error"])
         if "ok" in message:
             self.forget(number)
             raise UsageError("this operation returns no rows: use `request` instead of `stream`")
@@ -293,7 +293,7 @@ class Conversation:
         ):
             self.forget(number)
             raise RemoteProtocolError(
-                f"unexpected part of a stream from the daemon: {_shown(message)}"
+                f"unexpected part of a stream from the daemon: {_excerpt(message)}"
             )
         part = stream_rows.StreamPart(rows, clock, end)
         # This comes last: if a signal handler raises in a call after it, the part would be lost.
@@ -305,11 +305,11 @@ class Conversation:
         return part
 
 
-def _shown(message: Message) -> str:
+def _excerpt(message: Message) -> str:
     return f"{message!r:.80}"
 
 
-def _from_daemon(error: object) -> ScuttledError:
+def _decode_error(error: object) -> ScuttledError:
     """Return the error that the daemon sent, as an instance of the first class with its code."""
     if not isinstance(error, dict) or not isinstance(error.get("code"), int):
         return RemoteProtocolError(f"unexpected error from the daemon: {error!r}")

@@ -38,7 +38,7 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def is_of_invitation(*words: str) -> bool:
+def looks_like_invitation(*words: str) -> bool:
     """True if some of `words` are an invitation, or pieces of one that a mail program has split.
 
     An invitation is a secret. Used as a host name, it would be sent to name servers and written to
@@ -53,7 +53,7 @@ def is_of_invitation(*words: str) -> bool:
 
 def check_no_invitation(*words: str) -> None:
     """Raise ConfigError if `words`, which should be addresses, are an invitation."""
-    if is_of_invitation(*words):
+    if looks_like_invitation(*words):
         raise ConfigError(
             "expected an address, not an invitation or a piece of one",
             hint="scuttled join 'INVITATION'; write host names in lower case",

@@ -134,7 +134,7 @@ class RenderRule:
         options = [word for name, value in values.items() if value for word in (name, value)]
         if self.backup:
             options.append("--backup")
-        run = ["--", *for_sh(self.run)] if self.run else []
+        run = ["--", *shell_argv(self.run)] if self.run else []
         return ["-j", "-m", self.model, "render", self.template, self.dest, *options, *run]
 
 
@@ -161,10 +161,10 @@ class OnRule:
         cursor = ["--cursor-file", cursor_file] if cursor_file else []
         verb = ["watch"] if self.keys else ["on", *(["--from-now"] if cursor else [])]
         limit = ["--command-timeout", self.command_timeout] if self.command_timeout else []
-        return ["-j", *model, *verb, *cursor, *limit, *names, "--", *for_sh(self.run)]
+        return ["-j", *model, *verb, *cursor, *limit, *names, "--", *shell_argv(self.run)]
 
 
-def for_sh(command: str) -> list[str]:
+def shell_argv(command: str) -> list[str]:
     """Return the arguments that run `command` in a shell."""
     return ["/bin/sh", "-c", command]
 

@@ -57,7 +57,7 @@ class TokenBucket:
         self.granted = min(self.granted + per_s * since_s, most)
         self._at_s = now_s
 
-    def turn(self, request: Request, now: Instant) -> Generator[float, Instant]:
+    def acquire(self, request: Request, now: Instant) -> Generator[float, Instant]:
         """Wait behind all earlier requests: yield the seconds to sleep before the next check, until
         `request` may proceed.
 
@@ -113,15 +113,15 @@ class Backpressure:
 
     def __init__(self, node: Node, enforced: Iterable[str]) -> None:
         self.node = node
-        self.measure = ThroughputMeter(node)
+        self.meter = ThroughputMeter(node)
         self.enforced = frozenset(enforced)
-        self._gates: dict[str, TokenBucket] = {}
+        self._buckets: dict[str, TokenBucket] = {}
 
     def enforce(self, names: Iterable[str]) -> None:
         """Delay writers of these data types from now on, and no others."""
         self.enforced = frozenset(names)
 
-    def gate(self, request: Request) -> TokenBucket | None:
+    def bucket_for(self, request: Request) -> TokenBucket | None:
         """Return the bucket that `request` has to pass, or None if it need not wait, as is usual.
         Invalid requests get None; they fail later."""
         if request.operation is None:
@@ -132,15 +132,15 @@ class Backpressure:
         type_flow = self.node.flow_control.flows.get(data_type)
         if type_flow is None or not type_flow.limited:
             return None
-        return self._gates.setdefault(data_type, TokenBucket(type_flow))
+        return self._buckets.setdefault(data_type, TokenBucket(type_flow))
 
     def release_all(self) -> None:
         """Let all waiting requests proceed, since the daemon stops. There is at most one per
         connection."""
-        for gate in self._gates.values():
+        for gate in self._buckets.values():
             gate.is_released = True
 
-    def facts(self, now: Instant) -> list[dict[str, Any]]:
+    def status_rows(self, now: Instant) -> list[dict[str, Any]]:
         """Return the rows of `flow` in `status`, one per data type."""
         return [
             {
@@ -149,15 +149,15 @@ class Backpressure:
                 "wanted_per_s": round(type_flow.wanted, 1),
                 "allowed_per_s": round(type_flow.per_s, 1) if type_flow.limited else None,
                 "total_per_s": round(type_flow.total_per_s, 1),
-                "held": self._gates[name].waiting if name in self._gates else 0,
-                "why": self._why(name, type_flow, now),
+                "held": self._buckets[name].waiting if name in self._buckets else 0,
+                "why": self._limit_reason(name, type_flow, now),
             }
             for name, type_flow in sorted(self.node.flow_control.flows.items())
         ]
 
-    def _why(self, name: str, type_flow: TypeFlow, now: Instant) -> str:
+    def _limit_reason(self, name: str, type_flow: TypeFlow, now: Instant) -> str:
         """Return the reason for the current limit in words."""
-        if behind := self.measure.behind(name):
+        if behind := self.meter.behind(name):
             ages = [(who, round(max(now.mono_s - at_s, 0))) for who, at_s in behind]
             late = [f"{who} is behind for {format_duration(age_s)}" for who, age_s in ages]
             return "the link to " + ", to ".join(late)

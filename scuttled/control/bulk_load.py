@@ -111,7 +111,7 @@ class Bulk:
     def _check_size(self, node: Node) -> None:
         """Raise StorageError if the bulk can't fit, even if it replaces all existing data."""
         size = self._load_bytes + self._call_bytes
-        if size > 2 * node.capacity.most:
+        if size > 2 * node.capacity.max_bytes:
             node.capacity.check_growth(size)
 
     def check_count(self, sent: int) -> None:
@@ -125,7 +125,7 @@ class Bulk:
                 f"a request failed or was lost: {sent} requests were sent, {self.count} arrived"
             )
 
-    def hold(
+    def add(
         self, operation: ControlOperation, arguments: dict[str, Any], node: Node, now: Instant
     ) -> None:
         """Check a request, and keep it for later. Raises ScuttledError."""
@@ -219,7 +219,7 @@ class Bulk:
 
         # Write in steps. Nothing is saved before the `with` block ends.
         counts = {name: Counter(count=0, left=0, expired=0) for name in self._loads}
-        with node.durability.as_one(names):
+        with node.durability.atomically(names):
             for name, changes in self._loads.items():
                 pending = list(changes.items())
                 for start in range(0, max(len(pending), 1), STEP_ENTRIES):
@@ -236,7 +236,7 @@ class Bulk:
             for operation, arguments in () if dry_run else self._other_requests:
                 yield None
                 with node.capacity.granted():
-                    operation.carry_out(context, **arguments)
+                    operation.run(context, **arguments)
 
         # All models are saved in one transaction, so it is enough to wait for one of them.
         ends = [(model, model.log.end) for name, model in node.models.items() if name in names]

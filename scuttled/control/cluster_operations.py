@@ -246,9 +246,9 @@ def join(
         return Answer(result)
     expected = dialled or [*result["added"], *result["known"]]
     deadline_s = now.mono_s + wait_ms / 1000
-    while not daemon.decided(expected) and now.mono_s < deadline_s:
+    while not daemon.is_join_decided(expected) and now.mono_s < deadline_s:
         now = yield deadline_s
-    return Answer({**result, "peers": daemon.verdicts(expected)})
+    return Answer({**result, "peers": daemon.join_rows(expected)})
 
 
 @control_operation(writes=DAEMON)

@@ -85,7 +85,7 @@ class Synced:
         self._survey = Survey(self.node)
         self._queried_s = -inf
         for model in models:
-            self.node.hurry(model)
+            self.node.replicate_now(model)
 
     def __call__(self, now: Instant) -> Iterator[str]:
         # The source changes after a RESET, and when future timestamps are taken back.
@@ -180,7 +180,7 @@ class WriteConcern:
         self.position = self.log.end
         self.source = self.model.author.source
         self.inquiry = self.node.acknowledgements.want(self.model)
-        self.node.hurry(self.model)
+        self.node.replicate_now(self.model)
 
     def count(self, wall_ms: int) -> int:
         """Return the number of other members that have the write on disk."""
@@ -258,7 +258,7 @@ def write_and_wait(
             hint="scuttled members",
         )
     last_timestamp = node.author.hlc.last
-    answer = operation.carry_out(context, **arguments)
+    answer = operation.run(context, **arguments)
     if isinstance(answer, Generator):
         answer = yield from answer
     assert isinstance(answer, Answer)
@@ -268,7 +268,7 @@ def write_and_wait(
     deadline_s = now.mono_s + wait_ms / 1000
     while not (is_saved(answer.until) and concern.is_met(now.wall_ms)):
         if node.durability.is_stuck and not is_saved(answer.until):
-            raise not_on_disk(node.durability.failing)
+            raise not_on_disk(node.durability.failure)
         if now.mono_s >= deadline_s:
             raise concern.timeout_error(now.wall_ms)
         now = yield deadline_s

@@ -87,7 +87,7 @@ def status(context: Context) -> Answer:
     models = model_rows(context.node)
     totals = {field: sum(m[field] for m in models) for field in ("keys", "tombstones", "bytes")}
     return Answer(
-        {**context.daemon.facts(context.now), "models": models, **totals, "pid": os.getpid()}
+        {**context.daemon.status(context.now), "models": models, **totals, "pid": os.getpid()}
     )
 
 

@@ -43,7 +43,7 @@ from scuttled.errors import DataError, Refused, UsageError
 from scuttled.models.events import ANY_SOURCE, Events, Listener, check_name, read_cursor
 from scuttled.models.map import TTL_MS_MAX, Map, key_slot
 from scuttled.models.payload import check_value
-from scuttled.models.registry import whole
+from scuttled.models.registry import dump_value
 from scuttled.node.node import DEFAULT_MODEL, Node
 from scuttled.replica.change import CLEAR, OWN, SLOT_BYTES_MAX, Slot, make_change, parse, slot_of
 from scuttled.replica.slots import Slots
@@ -73,7 +73,7 @@ def get(
         # Check the count first: encoding a million keys would block the daemon for ten seconds.
         count = target.count if isinstance(target, Map | Events) else 0
         is_large = count * KEY_JSON_BYTES > MODEL_BYTES_MAX
-        kind, value = ("", b"") if is_large else whole(target, kinds=exact)
+        kind, value = ("", b"") if is_large else dump_value(target, kinds=exact)
         if is_large or len(value) > MODEL_BYTES_MAX:
             raise DataError(
                 f"model {model} is too large to get at once (at most {MODEL_BYTES_MAX:,} bytes)",
@@ -136,7 +136,7 @@ def set_(
     records = target.write_all(changes, wall_ms)
     node.accepted(target)
     # Peers whose clocks are further ahead than the TTL will never show the key.
-    unseen = node.time.unseen(ttl_ms) if ttl_ms else ""
+    unseen = node.time.ttl_warning(ttl_ms) if ttl_ms else ""
     warning = {"warning": unseen} if unseen else {}
     author = source_text(node.author.source)
     first, *rest = [{"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records]
@@ -224,7 +224,7 @@ def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:
     """Delete keys in steps, so that the daemon does other work in between. They are saved
     together."""
     count = 0
-    with context.node.durability.as_one([model.name]):
+    with context.node.durability.atomically([model.name]):
         for start in range(0, len(keys), STEP_ENTRIES):
             if start:
                 yield None

@@ -38,7 +38,7 @@ from scuttled.runtime.threads import Step, Steps
 class DaemonInterface(NamedTuple):
     """The functions of the daemon that operations may call."""
 
-    facts: Callable[[Instant], dict[str, Any]]  # fields of `status`, except the models
+    status: Callable[[Instant], dict[str, Any]]  # fields of `status`, except the models
     peers: Callable[[Instant], list[dict[str, Any]]]
     # Arguments: addresses, whether to save them, an invitation, and whether it may merge two
     # clusters.
@@ -48,8 +48,8 @@ class DaemonInterface(NamedTuple):
     reload: Callable[[], Steps[list[dict[str, Any]]]]  # returns the changes
     compare: Callable[[], Steps[dict[str, Any]]]  # what a reload would change now
     part: Callable[[list[str]], Steps[dict[str, Any]]]
-    decided: Callable[[list[str]], bool]  # see `Peering.decided`
-    verdicts: Callable[[list[str]], list[dict[str, Any]]]
+    is_join_decided: Callable[[list[str]], bool]  # see `Peering.is_join_decided`
+    join_rows: Callable[[list[str]], list[dict[str, Any]]]
     # Arguments: number of uses, lifetime in ms.
     invite: Callable[[int, int, Instant], Steps[dict[str, Any]]]
     timings: Callable[[], list[dict[str, Any]]]  # rows of histograms
@@ -285,7 +285,7 @@ class ControlOperation(NamedTuple):
     checks: Mapping[str, Check | None]  # by field
     required: Sequence[str]  # the fields that are not optional
     defaults: Mapping[str, Any]  # of the others
-    carry_out: Callable[..., Result]
+    run: Callable[..., Result]
     writes: Writes
     cost: Callable[[Fields], int]  # number of updates that a request may write, for flow control
     # The answer may wait until other members have the write, too: see `conditions.write_and_wait`.
@@ -297,7 +297,7 @@ class ControlOperation(NamedTuple):
         return self.writes if isinstance(self.writes, str) else self.writes(node, fields)
 
     def read(self, fields: Fields) -> dict[str, Any]:
-        """Return the arguments for `carry_out`. Raises ScuttledError if a field is not valid."""
+        """Return the arguments for `run`. Raises ScuttledError if a field is not valid."""
         arguments = {**self.defaults}
         for name in (*self.required, *filter(fields.__contains__, self.defaults)):
             check = self.checks[name]

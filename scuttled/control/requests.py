@@ -48,7 +48,7 @@ OPERATIONS: dict[str, ControlOperation] = {
 # --- requests ---
 
 DEPTH_MAX = 200  # levels of nested lists and maps in a request; slightly below Python's own limits
-TOGETHER_MAX = 64  # requests that are carried out at once: at most about a millisecond
+BATCH_MAX = 64  # requests that are carried out at once: at most about a millisecond
 
 _SIMPLE = frozenset((str, bytes, int, bool))
 # A `set` with other fields than these depends on what is there, or waits for other members.
@@ -110,7 +110,7 @@ def take_next(requests: deque[Request]) -> list[Request]:
     common = itemgetter(*(first.fields.keys() - {"id", "key", "value"}))
     values = common(first.fields)
     with suppress(KeyError):
-        while requests and len(taken) < TOGETHER_MAX:
+        while requests and len(taken) < BATCH_MAX:
             fields = requests[0].fields
             if len(fields) != count or common(fields) != values:
                 break
@@ -126,7 +126,7 @@ class Requests:
         self.daemon = daemon
         self._bulk = Bulk()  # requests of this connection that were sent with `more`
 
-    def carry_out(
+    def execute(
         self,
         request: Request,
         now: Instant,
@@ -161,17 +161,17 @@ class Requests:
                 return write_and_wait(operation, context, arguments, level, wait_ms)
         if others:
             pairs = [(each.fields.get("key"), each.fields.get("value")) for each in others]
-            return operation.carry_out(context, pairs, **arguments)
+            return operation.run(context, pairs, **arguments)
         if "more" in fields and flag("more", fields["more"]):
-            self._bulk.hold(operation, arguments, self.node, now)
+            self._bulk.add(operation, arguments, self.node, now)
             return Answer({"held": True})
         sent = self._bulk.count + self._bulk.failed
         if operation.name == "load" and (sent or "held" in fields):
             bulk, self._bulk = self._bulk, Bulk()
             bulk.check_count(number("held", fields.get("held", sent)))
-            bulk.hold(operation, arguments, self.node, now)
+            bulk.add(operation, arguments, self.node, now)
             return bulk.steps(context, arguments["mode"], dry_run=arguments["dry_run"])
-        return operation.carry_out(context, **arguments)
+        return operation.run(context, **arguments)
 
     def note_failure(self, request: Request) -> None:
         """Note that a request has failed. A bulk that it belongs to is then not written."""

@@ -47,7 +47,7 @@ from scuttled.node.node import Node
 from scuttled.replica.update import Instant
 from scuttled.runtime.histogram import Histogram
 from scuttled.runtime.logs import FROM_STRANGERS
-from scuttled.runtime.threads import end_of
+from scuttled.runtime.threads import wait_for_step
 from scuttled.runtime.wakeup import TURN_S, InlineBatch, PromptWakeup, Wakeup
 from scuttled.subscribers import Subscription
 from scuttled.transport.stream_io import StreamReader, StreamWriter
@@ -127,11 +127,11 @@ class Control:
         # By operation: from when a request was carried out to when its answer was written, without
         # the time that it waited for a condition.
         # Only names of existing operations are added, so that no client can fill the memory.
-        self.took: defaultdict[str, Histogram] = defaultdict(Histogram)
+        self.durations: defaultdict[str, Histogram] = defaultdict(Histogram)
         # Users who may only read. See `may_only_read`.
         self._read_only: frozenset[int] = frozenset()
         self._open: set[Connection] = set()
-        self._left = Wakeup()  # rung when a connection ends
+        self._closed = Wakeup()  # rung when a connection ends
 
     def restrict(self, uids: Iterable[int]) -> None:
         """Allow the users `uids` only to read from now on, also on open connections."""
@@ -161,7 +161,7 @@ class Control:
             logger.exception("a bug in a control connection")
         finally:
             self._open.discard(caller)
-            self._left.ring()
+            self._closed.ring()
 
     async def finish(self) -> None:
         """Answer the requests that were sent by now, and no others. Return when all connections are
@@ -170,7 +170,7 @@ class Control:
         for caller in self._open:
             caller.finish()
         while self._open:
-            await self._left.wait()
+            await self._closed.wait()
 
 
 class PendingAnswer(NamedTuple):
@@ -216,7 +216,7 @@ class Connection:
         self._writer = StreamWriter(stream)
         self._wakeup = PromptWakeup(control.turn, self._write_at_once)
         self._sent = Wakeup()  # rung when answers are handed to the socket
-        self._last = False  # no more requests will be carried out
+        self._is_closing = False  # no more requests will be carried out
         self._greeted = False  # `hello` has succeeded
         self._to_read = inf  # bytes that are still read; finite once the daemon stops
         self._receiving = False  # the reader waits for data
@@ -232,7 +232,7 @@ class Connection:
                     await self._read()
                 # Requests are answered. Streams end with the connection, except some if it is the
                 # daemon that ends it.
-                self._last = True
+                self._is_closing = True
                 for i, stream in list(self._streams.items()):
                     if self._to_read == inf or not stream.is_finished_at_stop:
                         del self._streams[i]
@@ -270,7 +270,7 @@ class Connection:
                 self._requests.extend(map(Request, frames.feed(data)))
             except RemoteProtocolError as wrong:
                 error = wrong  # the requests before it are still carried out
-            while not self._take_burst():
+            while not self._execute_received():
                 while self._pause is not None:
                     pause, self._pause = self._pause, None
                     await pause()
@@ -283,7 +283,7 @@ class Connection:
                 self._send(None, "error", error.fields)
                 return
 
-    def _take_burst(self) -> bool:
+    def _execute_received(self) -> bool:
         """Carry out received requests in one turn. Return True if none is left.
 
         Otherwise the reader has to pause: for other connections, for the client to read its
@@ -297,11 +297,11 @@ class Connection:
             may_only_read = control.may_only_read(self._uid)
             while requests:
                 # Requests that will be rejected take no tokens from other writers.
-                gate = None if may_only_read else control.backpressure.gate(requests[0])
+                gate = None if may_only_read else control.backpressure.bucket_for(requests[0])
                 if gate is not None:
-                    self._pause = partial(self._take_delayed, requests.popleft(), gate)
+                    self._pause = partial(self._execute_delayed, requests.popleft(), gate)
                 else:
-                    self._take(take_next(requests), now, may_only_read=may_only_read)
+                    self._execute(take_next(requests), now, may_only_read=may_only_read)
                 if self._pause is not None or self._is_full() or control.turn.clock() >= ends_s:
                     return False
         return True
@@ -311,11 +311,11 @@ class Connection:
         requests are carried out."""
         return len(self._answers) > ANSWERS_BYTES_MAX or len(self._unsaved) > UNSAVED_MAX
 
-    async def _take_delayed(self, request: Request, gate: TokenBucket) -> None:
+    async def _execute_delayed(self, request: Request, gate: TokenBucket) -> None:
         """Carry out a write once flow control allows it. It is dropped if the client disconnects,
         or if its time is over, which the client is informed of."""
         control = self.control
-        turn = gate.turn(request, control.now())
+        turn = gate.acquire(request, control.now())
         try:
             wait_s = next(turn)
             while not has_hung_up(self.stream):
@@ -324,14 +324,14 @@ class Connection:
         except StopIteration:
             with control.turn:
                 may_only_read = control.may_only_read(self._uid)
-                self._take([request], control.now(), may_only_read=may_only_read)
+                self._execute([request], control.now(), may_only_read=may_only_read)
         except TimedOut as error:
             self._operations.note_failure(request)
             self._send(request.fields.get("id"), "error", error.fields)
         finally:
             turn.close()
 
-    def _take(self, requests: list[Request], now: Instant, *, may_only_read: bool) -> None:
+    def _execute(self, requests: list[Request], now: Instant, *, may_only_read: bool) -> None:
         """Carry out the requests that `take_next` returned, usually one, or answer with an error.
 
         If several fail, nothing was done. Then each is carried out by itself, to find the one that
@@ -354,7 +354,7 @@ class Connection:
             if "wait" in fields and first.operation is not None and first.operation.may_wait:
                 self._check_waits()  # before anything is written
             began_s = self.control.turn.clock()
-            result = self._operations.carry_out(
+            result = self._operations.execute(
                 first, now, others=others, may_only_read=may_only_read
             )
             self._handle(ids, result, operation, began_s)
@@ -364,7 +364,7 @@ class Connection:
                 self._fail(fields.get("id"), fields.get("op"), error)
                 return
             for request in requests:
-                self._take([request], now, may_only_read=may_only_read)
+                self._execute([request], now, may_only_read=may_only_read)
 
     def _handle(self, ids: Sequence[int], result: Result, operation: str, began_s: float) -> None:
         """Answer requests, or keep what their answer depends on. Raises UsageError."""
@@ -382,10 +382,10 @@ class Connection:
                 if not is_saved(until):
                     if Event.SAVED not in self._subscribed:
                         self._subscribe()
-                    if not self.node.durability.failing:
+                    if not self.node.durability.failure:
                         return
             case Generator():
-                self._pause = partial(self._finish, i, operation, result, began_s)
+                self._pause = partial(self._run_steps, i, operation, result, began_s)
                 return
             case Stream():
                 if len(self._streams) >= STREAMS_MAX:
@@ -402,7 +402,7 @@ class Connection:
                 assert_never(result)
         self._wakeup.ring()
 
-    async def _finish(
+    async def _run_steps(
         self,
         i: int,
         operation: str,
@@ -428,7 +428,7 @@ class Connection:
                     except Exception as error:
                         self._fail(i, operation, error)
                         return
-                await end_of(step)
+                await wait_for_step(step)
 
     def _check_waits(self) -> None:
         """Raise UsageError if no more requests may wait for a condition."""
@@ -447,7 +447,7 @@ class Connection:
         for i, ok in zip(answer.ids, answer.oks, strict=True):
             self._answers += self._frames.answer(i, "ok", ok)
         took_s = self.control.turn.clock() - answer.began_s
-        self.control.took[answer.operation].note(took_s, len(answer.ids))
+        self.control.durations[answer.operation].record(took_s, len(answer.ids))
 
     def _fail(self, i: object, op: object, error: Exception) -> None:
         """Answer a request that has failed. A bug in one operation must not end the daemon (I8)."""
@@ -493,7 +493,7 @@ class Connection:
         """
         now = self.control.now()
         self._answer_due(now)
-        if self._last or self._waiting:
+        if self._is_closing or self._waiting:
             return False
         if self._answers and not self._send_at_once(now):
             return False
@@ -520,7 +520,7 @@ class Connection:
                 await self._writer.send_all(self._next_data(self.control.now()))
                 # Other tasks run between the parts of a long search.
                 await trio.lowlevel.checkpoint()
-            elif self._last and not (self._unsaved or self._is_awaited()):
+            elif self._is_closing and not (self._unsaved or self._is_awaited()):
                 return
             else:
                 deadlines = [waiting.deadline_s for waiting in self._waiting.values()]
@@ -542,7 +542,7 @@ class Connection:
         durability = self.node.durability
         self._answer_saved()
         if self._unsaved and durability.is_stuck:
-            error = not_on_disk(durability.failing).fields
+            error = not_on_disk(durability.failure).fields
             for unsaved in self._unsaved:
                 for i in unsaved.ids:
                     self._answers += self._frames.answer(i, "error", error)

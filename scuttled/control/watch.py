@@ -96,7 +96,7 @@ class Cursor(NamedTuple):
     log: str
     node: str  # the id of the node that created it
     cluster: str  # the hash of the cluster's name; "" in a cursor of an older daemon
-    places: dict[str, int]  # position by model
+    positions: dict[str, int]  # position by model
     with_clock: set[str]  # the models marked by `~`
 
 
@@ -144,7 +144,7 @@ def log_of(node: Node) -> str:
 Ranks = set[tuple[int, Source]]
 
 
-def ranks_held(model: Scuttlebutt) -> Ranks | None:
+def history_ranks(model: Scuttlebutt) -> Ranks | None:
     """Return the ranks of all updates in the model's history, or None if the code of its type
     fails."""
     try:
@@ -158,13 +158,13 @@ def shown_change(model: Scuttlebutt, update: Update) -> tuple[bytes, str, bytes]
     return its source and change."""
     try:
         key, value = model.told(update)
-        return _bytes_of(str(key)), *_kept(value)
+        return _bytes_of(str(key)), *_encode_value(value)
     except Exception:
         key, value = Scuttlebutt.told(model, update)
-        return _bytes_of(key), *_kept(value)
+        return _bytes_of(key), *_encode_value(value)
 
 
-def _kept(value: object) -> tuple[str, bytes]:
+def _encode_value(value: object) -> tuple[str, bytes]:
     """Return kind and bytes of a value that a type returned."""
     if value is None:
         return "deleted", b""
@@ -195,7 +195,7 @@ class Gap(Exception):
     """The watcher can't be sent everything that it lacks. The text says why."""
 
 
-class Passed:
+class ResumeClock:
     """The updates of one model that the clock of a cursor covers. A watch skips them.
 
     This node may be behind the one that created the cursor. Its values may then be older than what
@@ -229,49 +229,51 @@ class Passed:
         return timestamp <= self.times.get(source, 0)
 
 
-class Place:
+class LogReader:
     """Where a watch is in one model."""
 
-    def __init__(self, at: int = 0, passed: Passed | None = None) -> None:
-        self.at = at  # the position in the log that is read next
+    def __init__(self, at: int = 0, resume_clock: ResumeClock | None = None) -> None:
+        self.position = at  # the position in the log that is read next
         # Updates that lie before this position belong to the snapshot, and are no news.
-        self.news_at = 0
+        self.snapshot_end = 0
         # During the snapshot of a type without slots: the updates in its history. The log may
         # contain others, which it has dropped.
-        self.held: Ranks | None = None
-        self.passed = passed  # None unless there are updates to skip
-        self.excused = -1  # the watcher knows the deletions that were forgotten up to this position
+        self.history: Ranks | None = None
+        self.resume_clock = resume_clock  # None unless there are updates to skip
+        self.known_forgotten = (
+            -1
+        )  # the watcher knows the deletions that were forgotten up to this position
         # The clock that was last sent to the watcher, its revision, and the expiries beside it.
         self._clock: Clock | None = None
         self._revision = 0
-        self._expired_ms = passed.expired_ms if passed is not None else 0
+        self._expired_ms = resume_clock.expired_ms if resume_clock is not None else 0
 
     def check_deletions(self, model: Scuttlebutt) -> None:
         """Raise Gap if the model has forgotten deletions that the watcher has not received."""
         forgotten = model.log.forgotten
-        passed = self.passed
-        if passed is not None and not passed.is_checked:
+        resume_clock = self.resume_clock
+        if resume_clock is not None and not resume_clock.is_checked:
             # Only now, since a RESET may have changed the floor before.
-            passed.is_checked = True
-            if not all(passed.covers(time, source) for source, time in model.floor.items()):
+            resume_clock.is_checked = True
+            if not all(resume_clock.covers(time, source) for source, time in model.floor.items()):
                 raise Gap(f"model {model.name} has forgotten deletions since")
-            self.excused = forgotten
-        if forgotten >= max(self.at, self.news_at, self.excused + 1):
+            self.known_forgotten = forgotten
+        if forgotten >= max(self.position, self.snapshot_end, self.known_forgotten + 1):
             raise Gap(f"model {model.name} was reset, or has forgotten deletions")
 
-    def has_risen(self, model: Scuttlebutt) -> bool:
-        """True if `risen` may return something. This is cheap."""
+    def has_clock_changes(self, model: Scuttlebutt) -> bool:
+        """True if `clock_changes` may return something. This is cheap."""
         clock = model.durable_clock
-        return self.at >= model.log.durable and (
+        return self.position >= model.log.durable and (
             clock is not self._clock
             or clock.revision != self._revision
-            or (model.expired_ms != self._expired_ms and self.at >= model.log.end)
+            or (model.expired_ms != self._expired_ms and self.position >= model.log.end)
         )
 
-    def risen(self, model: Scuttlebutt) -> dict[str, int]:
+    def clock_changes(self, model: Scuttlebutt) -> dict[str, int]:
         """Return what has risen in the model's clock since the last call, as far as it is true for
         the watcher: once it has read everything that is on disk, the clock on disk is."""
-        if self.at < model.log.durable:
+        if self.position < model.log.durable:
             return {}
         clock = model.durable_clock
         # The first time and after a RESET, everything is new.
@@ -279,7 +281,7 @@ class Place:
         risen = {source_text(source): time for source, time in clock.since(since)}
         self._clock = clock
         self._revision = clock.revision
-        if self.at >= model.log.end and model.expired_ms != self._expired_ms:
+        if self.position >= model.log.end and model.expired_ms != self._expired_ms:
             self._expired_ms = risen[EXPIRED] = model.expired_ms
         return risen
 
@@ -314,41 +316,45 @@ class Watch(Stream):
         self.node = node
         self.durable = durable
         self.events = (Event.SAVED if durable else Event.ACCEPTED,)
-        self._only = model
+        self._model_name = model
         self._match = any_matcher(patterns)
         self._source = node.author.source
         self._log = log_of(node)
-        self._places: dict[str, Place] = {}
-        self._places = {each.name: Place(self._end(each)) for each in self._models()}
+        self._readers: dict[str, LogReader] = {}
+        self._readers = {each.name: LogReader(self._end(each)) for each in self._models()}
         # True until the `live` row that ends a snapshot.
         self._is_in_snapshot = snapshot
         self._owes_clock = False  # rows were sent that the clocks sent so far may not cover
-        self._first: list[ChangeRow] = []  # rows that come before all others: `reset` or `live`
+        self._leading_rows: list[ChangeRow] = []  # come before all others: `reset` or `live`
         if after:
             try:
                 self._resume(read_cursor(after), clock or {})
-                if any(place.passed for place in self._places.values()):
+                if any(reader.resume_clock for reader in self._readers.values()):
                     self.deadline_s = patient_until_s
             except Gap as gap:
-                self._first.append(self._start_over(str(gap)))
+                self._leading_rows.append(self._start_over(str(gap)))
         elif snapshot:
             self._begin_snapshot()
         else:
-            self._first.append(live_row(self._cursor()))
+            self._leading_rows.append(live_row(self._cursor()))
 
     def _models(self) -> Iterator[Scuttlebutt]:
         """Return the models that this watch reads and that exist."""
-        if not self._only:
+        if not self._model_name:
             return self.node.user_models()
-        named = self.node.models.get(self._only)
+        named = self.node.models.get(self._model_name)
         return iter(() if named is None else (named,))
 
     def _end(self, model: Scuttlebutt) -> int:
         """Return the position in the log up to which this watch may read."""
         log = model.log
-        place = self._places.get(model.name)
-        if place is not None and place.passed is not None and place.passed.holds_back(model):
-            return min(place.at, log.end)
+        reader = self._readers.get(model.name)
+        if (
+            reader is not None
+            and reader.resume_clock is not None
+            and reader.resume_clock.holds_back(model)
+        ):
+            return min(reader.position, log.end)
         if not self.durable:
             return log.end
         # After a RESET, the new state is reported only once all of it is on disk.
@@ -359,29 +365,29 @@ class Watch(Stream):
     def _begin_snapshot(self) -> None:
         """Report the current state, from the start of each log to its present end."""
         self._is_in_snapshot = True
-        self._places = {}
+        self._readers = {}
         for model in self._models():
-            place = self._places[model.name] = Place()
-            place.news_at = self._end(model)
+            reader = self._readers[model.name] = LogReader()
+            reader.snapshot_end = self._end(model)
             if not isinstance(model, Slots):
-                place.held = ranks_held(model)
+                reader.history = history_ranks(model)
 
     def _resume(self, cursor: Cursor, clocks: Times) -> None:
         """Continue after a cursor. Raises Gap."""
         models = {model.name: model for model in self._models()}
-        places: dict[str, Place] = {}
-        for name in {**models, **cursor.places}:
-            if self._only not in ("", name):
+        readers: dict[str, LogReader] = {}
+        for name in {**models, **cursor.positions}:
+            if self._model_name not in ("", name):
                 continue
-            at = cursor.places.get(name, 0)
+            at = cursor.positions.get(name, 0)
             model = models.get(name)
             is_here = cursor.log == self._log
-            if name not in cursor.places or (not at and name not in clocks):
-                places[name] = Place()  # the watcher has received nothing of this model
+            if name not in cursor.positions or (not at and name not in clocks):
+                readers[name] = LogReader()  # the watcher has received nothing of this model
             elif is_here and name not in cursor.with_clock:
                 if at > (model.log.end if model is not None else 0):
                     raise Gap("the cursor is ahead of the log")
-                places[name] = Place(at)
+                readers[name] = LogReader(at)
             elif name not in clocks:
                 raise Gap("the cursor belongs to another run of the daemon, or to another node")
             elif cursor.cluster not in ("", self._log.rpartition(".")[2]):
@@ -392,8 +398,8 @@ class Watch(Stream):
                 is_same_node = cursor.node == self.node.author.node_id.hex() and not is_here
                 if is_same_node and model is not None and at <= model.log.forgotten:
                     raise Gap(f"model {name} has forgotten deletions since")
-                places[name] = Place(at if is_here else 0, Passed(clocks[name]))
-        self._places = places
+                readers[name] = LogReader(at if is_here else 0, ResumeClock(clocks[name]))
+        self._readers = readers
 
     def _start_over(self, reason: str) -> ChangeRow:
         """Return a `reset` row with the reason, which invalidates everything sent before. The
@@ -401,35 +407,37 @@ class Watch(Stream):
         self._begin_snapshot()
         return live_row(self._cursor())._replace(op="reset", value=reason.encode())
 
-    def _check_patience(self) -> None:
+    def _check_caught_up(self) -> None:
         """Raise Gap if this node still lacks updates that the cursor covers. They may never
         arrive."""
         self.deadline_s = math.inf
-        for name, place in self._places.items():
+        for name, reader in self._readers.items():
             model = self.node.models.get(name)
-            if place.passed is not None and (model is None or place.passed.holds_back(model)):
+            if reader.resume_clock is not None and (
+                model is None or reader.resume_clock.holds_back(model)
+            ):
                 raise Gap(f"this node lacks updates of model {name} that the cursor covers")
 
     # --- rows ---
 
     def has_news(self, now: Instant) -> bool:
-        if self._first or now.mono_s >= self.deadline_s:
+        if self._leading_rows or now.mono_s >= self.deadline_s:
             return True
         for model in self._models():
-            place = self._places.get(model.name)
-            if self._end(model) > (0 if place is None else place.at):
+            reader = self._readers.get(model.name)
+            if self._end(model) > (0 if reader is None else reader.position):
                 return True
         if self._is_in_snapshot:
             return self._is_live()
         return self._owes_clock and any(
-            self._places[model.name].has_risen(model)
+            self._readers[model.name].has_clock_changes(model)
             for model in self._models()
-            if model.name in self._places
+            if model.name in self._readers
         )
 
     def _is_live(self) -> bool:
         """True if everything that the snapshot began with was read."""
-        return all(place.at >= place.news_at for place in self._places.values())
+        return all(reader.position >= reader.snapshot_end for reader in self._readers.values())
 
     def part(self, now: Instant) -> Part:
         """Return the next rows, and how the clocks of the watcher have risen with them.
@@ -441,65 +449,69 @@ class Watch(Stream):
         if self.node.author.source != self._source:
             self._source = self.node.author.source
             self._log = log_of(self.node)
-        rows = self._first
-        self._first = []
+        rows = self._leading_rows
+        self._leading_rows = []
         try:
             if now.mono_s >= self.deadline_s:
-                self._check_patience()
+                self._check_caught_up()
             self._read(rows, now)
         except Gap as gap:
-            self._first = [self._start_over(str(gap))]
+            self._leading_rows = [self._start_over(str(gap))]
         risen: Times = {}
         if self.durable:
             for model in self._models():
-                place = self._places.get(model.name)
-                if place is not None and (times := place.risen(model)):
+                reader = self._readers.get(model.name)
+                if reader is not None and (times := reader.clock_changes(model)):
                     risen[model.name] = times
             self._owes_clock = not risen and (self._owes_clock or bool(rows))
         return Part(rows, risen)
 
     def _read(self, rows: list[ChangeRow], now: Instant) -> None:
         """Append new rows. Raises Gap."""
-        size = looked = 0
+        size = scanned = 0
         for model in self._models():
-            place = self._places.get(model.name)
-            if place is None:  # a new model
-                place = self._places[model.name] = Place()
+            reader = self._readers.get(model.name)
+            if reader is None:  # a new model
+                reader = self._readers[model.name] = LogReader()
             end = self._end(model)
             read_row = self._slot_row if isinstance(model, Slots) else self._update_row
-            if place.at < end:
-                place.check_deletions(model)
-                for at, record, source in model.log.entries(place.at, end):
-                    if len(rows) >= ROWS_MAX or size >= ROWS_BYTES or looked >= SCAN_ENTRIES_MAX:
+            if reader.position < end:
+                reader.check_deletions(model)
+                for at, record, source in model.log.entries(reader.position, end):
+                    if len(rows) >= ROWS_MAX or size >= ROWS_BYTES or scanned >= SCAN_ENTRIES_MAX:
                         return
-                    looked += 1
-                    place.at = at + 1
-                    row = read_row(model, place, at, record, source, now)
+                    scanned += 1
+                    reader.position = at + 1
+                    row = read_row(model, reader, at, record, source, now)
                     if row is not None:
                         rows.append(row)
                         size += len(record) + len(row.cursor)  # a cursor grows with the models
-                place.at = end
-            passed = place.passed
-            if passed is not None and passed.end is not None and place.at >= passed.end:
-                place.passed = None  # all updates to skip are behind this position
-                if not any(each.passed for each in self._places.values()):
+                reader.position = end
+            resume_clock = reader.resume_clock
+            if (
+                resume_clock is not None
+                and resume_clock.end is not None
+                and reader.position >= resume_clock.end
+            ):
+                reader.resume_clock = None  # all updates to skip are behind this position
+                if not any(each.resume_clock for each in self._readers.values()):
                     self.deadline_s = math.inf
         if self._is_in_snapshot and self._is_live():
             self._is_in_snapshot = False
-            for place in self._places.values():
-                place.held = None
+            for reader in self._readers.values():
+                reader.history = None
             rows.append(live_row(self._cursor()))
 
     def _slot_row(
-        self, model: Any, place: Place, at: int, record: bytes, source: Source, now: Instant
+        self, model: Any, reader: LogReader, at: int, record: bytes, source: Source, now: Instant
     ) -> ChangeRow | None:
         """Return the row of a slot, or None if watchers do not see this change. Raises Gap."""
         slot = parse(record, source)
-        is_news = at >= place.news_at
+        is_news = at >= reader.snapshot_end
         has_expired = slot.expires_ms > 0 and model.has_expired(slot.slot)
-        passed = place.passed
-        if passed is not None and passed.covers(slot.timestamp, source):
-            if not has_expired or slot.expires_ms <= passed.expired_ms:
+        resume_clock = reader.resume_clock
+        if resume_clock is not None and resume_clock.covers(slot.timestamp, source):
+            if not has_expired or slot.expires_ms <= resume_clock.expired_ms:
                 return None
         if slot.slot == CLEAR and is_news:
             raise Gap(f"model {model.name} was dropped")
@@ -530,14 +542,20 @@ class Watch(Stream):
         return ChangeRow(op, model.name, text_of(label), kind, value, rev, name, cursor, at_ms)
 
     def _update_row(
-        self, model: Scuttlebutt, place: Place, at: int, record: bytes, source: Source, _: Instant
+        self,
+        model: Scuttlebutt,
+        reader: LogReader,
+        at: int,
+        record: bytes,
+        source: Source,
+        _: Instant,
     ) -> ChangeRow | None:
         """Do the same for a type without slots: each update is shown as its type describes it."""
         update = Update.of(record, source)
-        if place.passed is not None and place.passed.covers(update.timestamp, source):
+        if reader.resume_clock is not None and reader.resume_clock.covers(update.timestamp, source):
             return None
-        if place.held is not None and at < place.news_at:
-            if (update.timestamp, source) not in place.held:
+        if reader.history is not None and at < reader.snapshot_end:
+            if (update.timestamp, source) not in reader.history:
                 return None
         key, kind, value = shown_change(model, update)
         if not self._match(key):
@@ -552,8 +570,10 @@ class Watch(Stream):
     def _cursor(self) -> str:
         """Return the cursor of the present position. Called for each row, so it has to be fast."""
         places = [
-            f"{name}={place.at}" if place.passed is None else f"{name}~={place.at}"
-            for name, place in self._places.items()
+            f"{name}={reader.position}"
+            if reader.resume_clock is None
+            else f"{name}~={reader.position}"
+            for name, reader in self._readers.items()
         ]
         return f"{self._log}:{','.join(places)}"
 

@@ -193,7 +193,7 @@ class Daemon:
                 self._notify_ready(parts)
                 if self._is_reload_due:
                     await self._reload()
-                self.environment.settled()
+                self.environment.tune_for_serving()
                 await self._stop.wait()
                 systemd.notify("STOPPING=1", self.environment.environ)
                 listening.cancel_scope.cancel()
@@ -251,12 +251,12 @@ class Daemon:
         with node.waiters.add(progress.ring):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(parts.control.finish)
-                if not node.durability.failing:
+                if not node.durability.failure:
                     node.stop(self.environment.now().wall_ms)
                     with trio.move_on_after(STOP_ACK_S):
                         while not node.peers_have_all_of(MEMBERS):
                             await progress.wait()
-                while not node.durability.is_saved() and not node.durability.failing:
+                while not node.durability.is_saved() and not node.durability.failure:
                     await progress.wait()
                 await parts.gossip.leave(f"{self.config.name} stops")
 

@@ -38,7 +38,7 @@ from scuttled.gossip.targets import (
     TARGETS_MAX,
     Peer,
     Target,
-    normal,
+    normalize,
 )
 from scuttled.replica.signatures import id_of_key
 from scuttled.replica.update import Instant
@@ -101,11 +101,11 @@ class Peering:
     def configure(self, addresses: Iterable[str]) -> None:
         """Apply a new list of configured peers at a reload. Dial new ones, and close the links
         to removed ones, except those that are also saved."""
-        wanted = {normal(text): text for text in addresses}
-        saved = set(map(normal, self._saved))
+        wanted = {normalize(text): text for text in addresses}
+        saved = set(map(normalize, self._saved))
         for target in list(self.dialer.targets):
-            if target.origin == CONFIGURED and normal(target.text) not in wanted:
-                if normal(target.text) in saved:
+            if target.origin == CONFIGURED and normalize(target.text) not in wanted:
+                if normalize(target.text) in saved:
                     target.origin = SAVED
                 else:
                     self.dialer.part(
@@ -245,8 +245,8 @@ class Peering:
         """
         for text in addresses:
             self._check_known(text)
-        parting = {normal(text) for text in addresses}
-        if saved := [text for text in self._saved if normal(text) in parting]:
+        parting = {normalize(text) for text in addresses}
+        if saved := [text for text in self._saved if normalize(text) in parting]:
             yield (saving := self._save(removed=saved))
             saving.result()
         configured = []
@@ -258,8 +258,8 @@ class Peering:
 
     def _check_known(self, text: str) -> None:
         """Raise Refused if `text` is neither dialled nor saved."""
-        address = normal(text)
-        if self.dialer.targets.find(text) is not None or address in map(normal, self._saved):
+        address = normalize(text)
+        if self.dialer.targets.find(text) is not None or address in map(normalize, self._saved):
             return
         for target in self.dialer.targets:
             if address in target.peers:
@@ -289,7 +289,7 @@ class Peering:
         if node.trust is None:
             raise not_installed("inviting other machines", "secure")
         addresses = self.addresses()
-        if not addresses and self.dialer.environment.own_addresses():
+        if not addresses and self.dialer.environment.local_addresses():
             raise Unavailable(
                 f"this machine has only IPv6 addresses, but the daemon listens on {self._listen}",
                 hint="scuttled serve --listen '[::]'",
@@ -301,7 +301,7 @@ class Peering:
             )
         secret = self.dialer.environment.rng.randbytes(SECRET_BYTES)
         expires_ms = (now.wall_ms + for_ms) // 1000 * 1000
-        yield (saving := node.trust.invitations.give(secret, uses, expires_ms, now.wall_ms))
+        yield (saving := node.trust.invitations.issue(secret, uses, expires_ms, now.wall_ms))
         saving.result()
         invitation = Invitation(tuple(addresses), node.trust.key, secret, expires_ms)
         return {
@@ -317,7 +317,7 @@ class Peering:
         host, port = parse_address(self._listen)
         candidates = self._node.addresses.offered()
         if host in ("0.0.0.0", "::"):  # noqa: S104  (compared, not bound)
-            hosts = self.dialer.environment.own_addresses()
+            hosts = self.dialer.environment.local_addresses()
             candidates += [str(Address(h, port)) for h in hosts if host == "::" or ":" not in h]
         else:
             candidates.append(self._listen)
@@ -325,7 +325,7 @@ class Peering:
 
     # --- the outcome of `join` ---
 
-    def decided(self, addresses: list[str]) -> bool:
+    def is_join_decided(self, addresses: list[str]) -> bool:
         """True once each peer is linked, or can't be linked until an operator changes something.
 
         A peer that is down may be starting at this moment, so it is undecided. A name that can't be
@@ -346,20 +346,20 @@ class Peering:
             return True
         if not target.peers:
             return target.unresolved.state != "connecting"
-        shown = self.dialer.targets.shown(target)
+        shown = self.dialer.targets.displayed_peers(target)
         return all(self._peer_state(peer) in ("up", "self", "refused", FULL) for peer in shown)
 
     def _peer_state(self, peer: Peer) -> str:
         return "up" if self.dialer.targets.is_linked(peer) else peer.state
 
-    def verdicts(self, addresses: list[str]) -> list[dict[str, Any]]:
+    def join_rows(self, addresses: list[str]) -> list[dict[str, Any]]:
         """Return the rows of `join`: each peer of `addresses`, with its state."""
         rows = []
         for text in addresses:
             target = self._find_target(text)
             if target is None:
                 continue
-            peers = self.dialer.targets.shown(target)
+            peers = self.dialer.targets.displayed_peers(target)
             # This node itself is shown only if there are no others.
             for peer in [peer for peer in peers if peer.state != "self"] or peers:
                 rows.append({
@@ -370,7 +370,7 @@ class Peering:
                     "reason": peer.reason,
                     "hint": peer.hint,
                     # No longer dialled, since the other node rejected our invitation.
-                    "given_up": target.parted,
+                    "given_up": target.is_removed,
                 })  # fmt: skip
         return rows
 
@@ -382,10 +382,10 @@ class Peering:
         if self._saved and self._files is not None:
             origin = f"{self._files.directory.path / PEERS} (join --save)"
             extra.append(("cluster.peers saved", toml(self._saved), origin))
-        saved = set(map(normal, self._saved))
+        saved = set(map(normalize, self._saved))
         targets = self.dialer.targets
         added_at_run_time = [t.text for t in targets if t.origin in (JOINED, SAVED)]
-        joined = [text for text in added_at_run_time if normal(text) not in saved]
+        joined = [text for text in added_at_run_time if normalize(text) not in saved]
         if joined:
             extra.append(("cluster.peers joined", toml(joined), "join, until the daemon stops"))
         index = 1 + max((n for n, row in enumerate(rows) if row[0] == "cluster.peers"), default=-1)

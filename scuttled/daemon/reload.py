@@ -131,7 +131,7 @@ class Reload:
         async def read() -> None:
             try:
                 with trio.fail_after(READ_TIMEOUT_S):
-                    prepared = await self._environment.beside(prepare, limiter=self._reading)
+                    prepared = await self._environment.run_blocking(prepare, limiter=self._reading)
                 reading.set_result(prepared)
             except trio.TooSlowError:
                 message = f"timed out after {READ_TIMEOUT_S:.0f} s reading the configuration"

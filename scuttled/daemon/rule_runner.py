@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from scuttled.backoff import Backoff
-from scuttled.config.settings import Config, OnRule, RenderRule, for_sh
+from scuttled.config.settings import Config, OnRule, RenderRule, shell_argv
 from scuttled.environment import Environment
 from scuttled.errors import CANTCREAT
 from scuttled.membership.notices import Problem
@@ -137,7 +137,7 @@ class RuleRunner:
             if fields.get("code") == CANTCREAT:  # usually the unit's sandbox or a folder's owner
                 hint = hint or "scuttled help permissions"
         else:  # a fatal error may come from a command that the rule has run
-            is_about_rule = fields.get("run") == for_sh(rule.run)
+            is_about_rule = fields.get("run") == shell_argv(rule.run)
             is_failure = False
         result = fields.get("result") if is_about_rule else None
         if result in ("written", "unchanged", "over"):

@@ -115,7 +115,7 @@ class Parts:
         if config.http:
             read_rules(config, self._environment)
         self._log_pki_warnings(self._environment.read_pki(config))
-        allowed = self._environment.descriptors(DESCRIPTORS_MAX)
+        allowed = self._environment.raise_descriptor_limit(DESCRIPTORS_MAX)
         if allowed < DESCRIPTORS_MAX:
             logger.warning(
                 "this process can open %d files, but needs %d for the maximum number of "
@@ -184,7 +184,7 @@ class Parts:
         self.rule_runner = RuleRunner(config, environment)
         status.add_problem_source(self.rule_runner.problems)
         interface = DaemonInterface(
-            facts=status.facts,
+            status=status.facts,
             peers=status.peers,
             join=peering.join,
             leave=leave,
@@ -192,8 +192,8 @@ class Parts:
             reload=reload.rows,
             compare=reload.compare,
             part=peering.part,
-            decided=peering.decided,
-            verdicts=peering.verdicts,
+            is_join_decided=peering.is_join_decided,
+            join_rows=peering.join_rows,
             invite=peering.invite,
             timings=lambda: timing_rows(control, state.flusher),
             log=kept_lines(),
@@ -239,7 +239,7 @@ class Parts:
             for url, service in await http.open(stack):
                 self.urls.append(url)
                 self.services.append(service)
-            self.tasks.append(http.keep_measuring)
+            self.tasks.append(http.measure_pauses)
             reload.register(http.prepare_reload)
         await npm.open(config.npm, config.npm_connect, stack)
         self.tasks += [partial(npm.keep_dialling, peer) for peer in npm.peers.dialled]
@@ -260,7 +260,7 @@ class Parts:
             old = self.reload.loaded.config
             if new.peers != old.peers:
                 self.peering.configure(new.peers)
-            self.gossip.neighbours.want(new.links)
+            self.gossip.neighbours.set_links(new.links)
             self.node.reconfigure(self.node.settings._replace(**_reloadable_settings(new)))
             self.backpressure.enforce(new.enforce)
             self.control.restrict(read_only)
@@ -280,7 +280,7 @@ class Parts:
         pki = self._environment.read_pki(config)
         if credentials is None or pki == credentials.pki:
             return lambda: None
-        adopt = credentials.adopting(pki)
+        adopt = credentials.prepare_switch(pki)
 
         def apply() -> None:
             adopt()
@@ -290,7 +290,7 @@ class Parts:
                 logger.info(
                     "new certificate in use: %s, valid until %s", leaf.description, leaf.last_day
                 )
-            self.gossip.dialer.show_other_certificates()
+            self.gossip.dialer.certificates_changed()
 
         return apply
 
@@ -402,7 +402,7 @@ class Parts:
         last_line = ""
         while True:
             self.status.sample(self._environment.now())
-            self.backpressure.measure.turn(self._environment.now())
+            self.backpressure.meter.end_round(self._environment.now())
             log_repeats()
             if os.getpid() == 1:
                 reap_orphans()

@@ -21,7 +21,7 @@ from scuttled.environment import Environment
 from scuttled.gossip.dialer import INVITATION_HINT, REFUSAL_HINTS
 from scuttled.gossip.gossip import SKEW_MS, Gossip
 from scuttled.gossip.targets import FULL, PEERS_MAX, Peer, Target
-from scuttled.membership.addresses import is_dialable, is_elsewhere, seen_hosts
+from scuttled.membership.addresses import is_dialable, is_remote, seen_hosts
 from scuttled.membership.membership import Member
 from scuttled.membership.notices import Problem
 from scuttled.node.capacity import DISK_FULL, DISK_SPACE_HINT, MEMORY_HINT
@@ -89,7 +89,7 @@ class Diagnosis:
 
     def remote_peers(self, target: Target) -> list[Peer]:
         """Return the peers of `target` that are not this node."""
-        return [peer for peer in self.targets.shown(target) if peer.state != "self"]
+        return [peer for peer in self.targets.displayed_peers(target) if peer.state != "self"]
 
     def missing_peers(self, target: Target) -> list[Peer]:
         """Return the peers of `target` that should be linked and are not. Peers that were shut down
@@ -156,15 +156,15 @@ class Diagnosis:
         """Yield the problems with disk, memory, open files and certificates."""
         durability = self.node.durability
         capacity = self.node.capacity
-        if durability.failing or durability.delay:
+        if durability.failure or durability.delay:
             message = f"{durability.delay}: updates are kept in the journal meanwhile"
-            if durability.failing:
-                message = f"disk failure: {durability.failing}"
+            if durability.failure:
+                message = f"disk failure: {durability.failure}"
             yield Problem("disk", message, durability.hint or DISK_HINT)
-        if not (capacity.disk_space or durability.failing):
+        if not (capacity.disk_space or durability.failure):
             yield Problem("size", DISK_FULL, DISK_SPACE_HINT)
-        elif (used := capacity.used()) >= capacity.most * CAPACITY_SHARE:
-            size = f"{format_bytes(used)} of {format_bytes(capacity.most)}"
+        elif (used := capacity.used()) >= capacity.max_bytes * CAPACITY_SHARE:
+            size = f"{format_bytes(used)} of {format_bytes(capacity.max_bytes)}"
             message = f"keys use {size} (storage.max_size); at the limit, writes are rejected"
             yield Problem("size", message, MEMORY_HINT)
         opened, limit = self.gossip.environment.count_descriptors()
@@ -224,7 +224,7 @@ class Diagnosis:
         address = next(filter(is_dialable, (member.address for member in members)), "")
         if not address:  # no member can be dialled, so they have to dial this node
             return _down_hint([*map(_member_name, members)]) if members else "scuttled join ADDR"
-        if is_loopback(parse_address(self.listen).host) and is_elsewhere(address):
+        if is_loopback(parse_address(self.listen).host) and is_remote(address):
             return f"other machines can't reach {self.listen}: scuttled serve --listen ADDR"
         return f"scuttled join {quote(address)}"
 
@@ -261,7 +261,9 @@ def _link_problems(link: Link, now: Instant) -> Iterator[Problem]:
         if session.refused:
             model = session.model.name
             message = f"updates in {model} from {name} are {session.why_refused}"
-            code, hint = ("doubted", DOUBT_HINT) if session.doubts else ("future", CLOCK_HINT)
+            code, hint = (
+                ("doubted", DOUBT_HINT) if session.unverified_reasons else ("future", CLOCK_HINT)
+            )
             yield Problem(code, message, hint, about=f"{name} {model}")
 
 
@@ -367,7 +369,7 @@ class Status:
 
     def counts(self) -> Counts:
         """Return the totals since the start."""
-        links = list(self.gossip.counted())
+        links = list(self.gossip.traffic_counters())
         return Counts(*(sum(getattr(link, name) for link in links) for name in Counts._fields))
 
     def sample(self, now: Instant) -> None:
@@ -431,15 +433,15 @@ class Status:
             "invitations": node.trust.invitations.count(now.wall_ms) if node.trust else 0,
             "links": self.peers(now),
             **self.counts()._asdict(),
-            "accepted": dict(self.backpressure.measure.arrived),
+            "accepted": dict(self.backpressure.meter.arrived),
             "dial_failures": self.gossip.dialer.failures,
             "rate_in": rate_in,
             "rate_out": rate_out,
             "skew_ms": max(
                 (link.heartbeat.skew_ms for link in node.links.values()), key=abs, default=0
             ),
-            "future": node.future,
-            "doubted": dict(node.doubted),
+            "future": node.future_count,
+            "doubted": dict(node.unverified_counts),
             "members": count.known,
             "members_up": count.up,
             "members_silent": len(count.silent),
@@ -452,11 +454,11 @@ class Status:
                 "path": str(storage.path) if storage else "",
                 "bytes": storage.bytes if storage else 0,
                 "unsaved": node.durability.rows_unsaved,
-                "failing": node.durability.failing,
+                "failing": node.durability.failure,
             },
-            "flow": self.backpressure.facts(now),
+            "flow": self.backpressure.status_rows(now),
             "reload": {"refused": self._reload_error, "waiting": self._needs_restart},
-            "held": {"bytes": node.capacity.used(), "most": node.capacity.most},
+            "held": {"bytes": node.capacity.used(), "most": node.capacity.max_bytes},
             "rss_bytes": _rss_bytes(),
             "descriptors": {"used": descriptors_used, "most": descriptor_limit},
             "healthy": not problems,
@@ -552,7 +554,7 @@ def _link_fields(link: Link | None, address: str, now: Instant) -> dict[str, Any
 
 def timing_rows(control: Control, flusher: Flusher | None) -> list[dict[str, Any]]:
     """Return the rows of `timings`."""
-    rows = [histogram.row("control", name) for name, histogram in sorted(control.took.items())]
+    rows = [histogram.row("control", name) for name, histogram in sorted(control.durations.items())]
     if flusher is not None:
         rows.append(flusher.writes.row("storage_write"))
         rows.append(flusher.checkpoints.row("storage_checkpoint"))

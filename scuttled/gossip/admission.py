@@ -139,7 +139,7 @@ class ConnectionGate:
     # --- places ---
 
     @contextmanager
-    def place(self, stream: trio.abc.Stream) -> Iterator[PendingConnection | None]:
+    def hold_place(self, stream: trio.abc.Stream) -> Iterator[PendingConnection | None]:
         """Hold a place for a connection, until the context ends or the peer is admitted.
 
         Yields None if the address has too many. The context may be cancelled, if another connection
@@ -163,7 +163,7 @@ class ConnectionGate:
         finally:
             self._places.pop(place, None)
 
-    def let_in(self, place: PendingConnection) -> None:
+    def admit(self, place: PendingConnection) -> None:
         """Release the place, because the peer is a node that may be linked."""
         self._places.pop(place, None)
         if place.address not in self._sites:
@@ -174,7 +174,7 @@ class ConnectionGate:
 
     # --- handshake ---
 
-    async def enter(
+    async def handshake_incoming(
         self, stream: trio.abc.Stream, place: PendingConnection
     ) -> tuple[trio.abc.Stream, Channel] | None:
         """Perform the handshake of an incoming connection.

@@ -36,7 +36,7 @@ from scuttled.runtime.wakeup import Wakeup
 from scuttled.transport.streams import ends_of
 from scuttled.transport.tls import CERTIFICATE_HINT
 from scuttled.trust.invitations import Invitation
-from scuttled.trust.trust import short
+from scuttled.trust.trust import short_key
 
 logger = logging.getLogger(__name__)
 
@@ -206,10 +206,10 @@ class Dialer:
         Ends when the target leads elsewhere, or is no longer dialled.
         """
         backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S, self.environment.rng.uniform)
-        while not target.parted:
+        while not target.is_removed:
             if self.targets.is_linked(peer) and target.invitation is None:
                 peer.mark_up()
-                pause_s = inf  # `went_down` rings when that link ends
+                pause_s = inf  # `on_link_down` rings when that link ends
             elif peer.address in target.addresses:
                 link = await self.dial(peer, target)
                 self.node.waiters.wake()  # `join` may wait for the result
@@ -330,8 +330,8 @@ class Dialer:
         if invitation is not None and channel.key not in (invitation.key, own_key):
             await trio.aclose_forcefully(stream)
             raise RemoteProtocolError(
-                f"the peer has the key {short(channel.key)}, but the invitation is for "
-                f"{short(invitation.key)}"
+                f"the peer has the key {short_key(channel.key)}, but the invitation is for "
+                f"{short_key(invitation.key)}"
             )
         return stream, channel
 
@@ -433,7 +433,7 @@ class Dialer:
             ):
                 link.close(Code.AFRESH, "reconnecting with encryption")
 
-    def show_other_certificates(self) -> None:
+    def certificates_changed(self) -> None:
         """Dial all peers again, because certificates have changed: another mode may work now."""
         for peer in self.targets.all_peers():
             if peer.mode is not DialMode.TLS:
@@ -527,7 +527,7 @@ class Dialer:
 
     # --- all links, whichever end has dialled ---
 
-    def came_up(self, link: Link) -> None:
+    def on_link_up(self, link: Link) -> None:
         assert link.peer is not None
         dialled = self.targets.peer_of(link)
         if dialled is not None:
@@ -538,7 +538,7 @@ class Dialer:
             if peer is dialled:
                 self._settle_invitation(target, peer, link)
 
-    def went_down(self, link: Link) -> None:
+    def on_link_down(self, link: Link) -> None:
         """Update the peers to which a link has ended.
 
         A configured peer may have dialled this node.

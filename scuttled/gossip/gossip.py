@@ -29,7 +29,7 @@ from scuttled.protocol.messages import Code
 from scuttled.replica.update import Instant
 from scuttled.runtime.error_text import describe, describe_bug, first_error
 from scuttled.runtime.logs import FROM_STRANGERS
-from scuttled.runtime.threads import ending
+from scuttled.runtime.threads import wait_for_future
 from scuttled.runtime.wakeup import PromptWakeup, Wakeup
 from scuttled.transport.stream_io import (
     LinkTimer,
@@ -97,10 +97,10 @@ class Gossip:
         self.neighbours = Neighbours(node, self.environment, self.dialer, links=links)
         self.prober = Prober(node, self.environment, self.gate, self.run_link)
         self.link_log = LinkLog(self.dialer.targets, self.now)
-        self._taken = 0  # incoming connections that are open
+        self._incoming = 0  # incoming connections that are open
         self._leaving = False
         self._open: dict[Link, str] = {}  # all open links, with the address of the other end
-        self._past = Traffic()
+        self._past_traffic = Traffic()
         self._closed = Wakeup()  # rung when a link has ended
 
     # --- streams ---
@@ -109,15 +109,17 @@ class Gossip:
         """Run an incoming connection, and close its stream."""
         began = self.now()
         who = remote_name(stream)
-        self._taken += 1
+        self._incoming += 1
         try:
-            with self.gate.place(stream) as place:
-                if place is None or self._taken > LINKS_MAX:
+            with self.gate.hold_place(stream) as place:
+                if place is None or self._incoming > LINKS_MAX:
                     why = f"too many connections (at most {LINKS_MAX})"
                     if place is None:
                         why = "too many pending connections from that address"
                     logger.warning("connection from %s closed: %s", who, why, extra=FROM_STRANGERS)
-                elif not self._leaving and (entered := await self.gate.enter(stream, place)):
+                elif not self._leaving and (
+                    entered := await self.gate.handshake_incoming(stream, place)
+                ):
                     secured, channel = entered
                     ends = ends_of(secured)
                     link = Link(self.node, dialled="", now=began, channel=channel, ends=ends)
@@ -128,7 +130,7 @@ class Gossip:
             # A bug that a peer can reach must not end the daemon or another link (I8).
             logger.exception("a bug in the link with %s", who)
         finally:
-            self._taken -= 1
+            self._incoming -= 1
             await trio.aclose_forcefully(stream)
 
     async def run_link(
@@ -151,7 +153,7 @@ class Gossip:
         try:
             async with stream, trio.open_nursery() as nursery:
                 nursery.start_soon(self._read, link, stream, place)
-                nursery.start_soon(timer.keep, nursery.cancel_scope)
+                nursery.start_soon(timer.run, nursery.cancel_scope)
                 try:
                     await keep_sending(link, outlet, wakeup, self.now)
                 except (OSError, trio.BrokenResourceError):
@@ -163,7 +165,7 @@ class Gossip:
                 nursery.cancel_scope.cancel()
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as group:
             if link.ended is None:
-                link.ended = self._broken(first_error(group))
+                link.ended = self._end_from_error(first_error(group))
         except* Exception as group:
             logger.exception("a bug in the link with %s", who)
             if link.ended is None:
@@ -172,15 +174,15 @@ class Gossip:
         finally:
             was_up = link.up
             self._open.pop(link, None)
-            self._past.add(link)
-            self.node.gone(link)
-            self.dialer.went_down(link)
-            self.neighbours.went_down(link)
+            self._past_traffic.add(link)
+            self.node.on_link_down(link)
+            self.dialer.on_link_down(link)
+            self.neighbours.on_link_down(link)
             self._closed.ring()
             if not self.dialer.wants_tls(link):  # else it is dialled again at once
                 self.link_log.link_ended(link, who, was_up)
 
-    def _broken(self, error: BaseException) -> End:
+    def _end_from_error(self, error: BaseException) -> End:
         """Return why a stream has broken. trio keeps the kernel's error as the cause of its own."""
         cause = error.__cause__
         credentials = self.gate.credentials
@@ -197,7 +199,7 @@ class Gossip:
         is_skew_logged = False
         while link.ended is None:
             if link.awaits is not None:
-                await ending(link.awaits)
+                await wait_for_future(link.awaits)
                 data = b""
             elif not (data := await reader.receive()):
                 message = "the connection was closed"
@@ -216,11 +218,11 @@ class Gossip:
                     logger.exception("a bug in the link with %s", who)
                     link.close(Code.PROTOCOL, describe_bug(error))
                 if place is not None and link.peer is not None:
-                    self.gate.let_in(place)
+                    self.gate.admit(place)
                     place = None
                 if link.up and not was_up:
-                    self.dialer.came_up(link)
-                    self.neighbours.came_up(link)
+                    self.dialer.on_link_up(link)
+                    self.neighbours.on_link_up(link)
                     self.link_log.link_is_up(link, who, self._open)
                     self.dialer.encrypt_links()
                 if len(link.exchange.stopped) > stopped:
@@ -244,9 +246,9 @@ class Gossip:
         while self._open:
             await self._closed.wait()
 
-    def counted(self) -> Iterator["Link | Traffic"]:
+    def traffic_counters(self) -> Iterator["Link | Traffic"]:
         """Yield everything that counts updates and bytes: the sum of past links, and open links."""
-        yield self._past
+        yield self._past_traffic
         yield from self._open
 
     def address_of(self, link: Link) -> str:

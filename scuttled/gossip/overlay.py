@@ -129,7 +129,7 @@ class Neighbours:
         self._next_trim_s = now_s + rng.uniform(*TRIM_INTERVAL_S)
         self._next_cold_s = now_s + rng.uniform(*COLD_INTERVAL_S)
 
-    def want(self, links: int) -> None:
+    def set_links(self, links: int) -> None:
         """Change the wanted number of links."""
         self.links = links
         self._changed.ring()
@@ -147,7 +147,7 @@ class Neighbours:
     def choose(self, now: Instant) -> list[Dial]:
         """Close surplus links, and return the members to dial now.
 
-        The results are reported by `dial_failed` and `came_up`.
+        The results are reported by `dial_failed` and `on_link_up`.
         """
         if not self.links:
             return []
@@ -202,9 +202,9 @@ class Neighbours:
                     link.began.mono_s,
                     is_eager=link.exchange.eager,
                     is_configured=node_id in configured,
-                    is_wanted=link.knows(WANTED),
+                    is_wanted=link.supports(WANTED),
                     # A node of an older version may have no other link.
-                    is_needed=link.knows(NEEDED) or not link.knows(FULL),
+                    is_needed=link.supports(NEEDED) or not link.supports(FULL),
                     is_synced=session is not None and session.synced,
                     is_trial=link.trial,
                 )
@@ -303,7 +303,7 @@ class Neighbours:
             self.dial_failed(dial.node_id)
             self._changed.ring()
 
-    def came_up(self, link: Link) -> None:
+    def on_link_up(self, link: Link) -> None:
         """Record that a link is up, whichever end has dialled."""
         assert link.peer is not None
         node_id = link.peer.node_id
@@ -336,7 +336,7 @@ class Neighbours:
     def _member_backoff(self) -> Backoff:
         return Backoff(MEMBER_FIRST_S, MEMBER_MAX_S, self._rng.uniform)
 
-    def went_down(self, link: Link) -> None:
+    def on_link_down(self, link: Link) -> None:
         """Record that a link has ended, which another one may have to replace."""
         now = self._environment.now()
         self._trials.pop(link, None)

@@ -160,7 +160,7 @@ class Target:
         return self.invitation.addresses if self.invitation is not None else (self.text,)
 
     @property
-    def parted(self) -> bool:
+    def is_removed(self) -> bool:
         """Whether the target is no longer dialled."""
         return self.dialling.cancel_called
 
@@ -205,7 +205,7 @@ class Targets:
     def add(self, text: str, origin: str = CONFIGURED) -> Target:
         """Add a target. `Dialer.add` also begins to dial it."""
         target = Target(text, origin)
-        self._targets[normal(text)] = target
+        self._targets[normalize(text)] = target
         return target
 
     def mark_joined(self, target: Target, peer: Peer) -> None:
@@ -218,16 +218,16 @@ class Targets:
         if target.origin == INVITED and self.find(peer.address) in (None, target):
             self.remove(target.text)
             target.text = target.unresolved.address = target.unresolved.label = peer.address
-            self._targets[normal(peer.address)] = target
+            self._targets[normalize(peer.address)] = target
             target.label_peers()
 
     def find(self, text: str) -> Target | None:
         """Return the target with an address, however that is written."""
-        return self._targets.get(normal(text))
+        return self._targets.get(normalize(text))
 
     def remove(self, text: str) -> Target | None:
         """Remove and return a target. Returns None if there is none with that address."""
-        return self._targets.pop(normal(text), None)
+        return self._targets.pop(normalize(text), None)
 
     def peer_for_member(self, node_id: NodeId, name: str) -> Peer:
         """Return the peer for a member that the overlay has chosen to dial.
@@ -292,9 +292,9 @@ class Targets:
     def peers(self) -> Iterator[Peer]:
         """Yield the peers of all targets, as they are displayed."""
         for target in self:
-            yield from self.shown(target)
+            yield from self.displayed_peers(target)
 
-    def shown(self, target: Target) -> list[Peer]:
+    def displayed_peers(self, target: Target) -> list[Peer]:
         """Return the peers of a target as they are displayed, or `unresolved` if it has none.
 
         A machine often has an address of a family by which no other machine can reach it. If all
@@ -341,7 +341,7 @@ class Targets:
                         yield target, peer
 
 
-def normal(text: str) -> str:
+def normalize(text: str) -> str:
     """Return an address in its normal form: `db1` and `db1:7960` are the same."""
     return str(parse_address(text))
 

@@ -199,8 +199,8 @@ def _read_frames(file: IO[bytes]) -> Iterator[bytes]:
         yield from reader.feed(data)
     if is_at_start:
         raise DataError("the file is empty or ends too early")
-    if reader.halfway:
-        raise DataError(f"the file ends too early, or has {reader.halfway} extra bytes")
+    if reader.buffered_bytes:
+        raise DataError(f"the file ends too early, or has {reader.buffered_bytes} extra bytes")
 
 
 def _oversize(_: bytes, size: int, limit: int) -> RemoteProtocolError:

@@ -235,7 +235,7 @@ class _StreamLink:
             try:
                 async with aclosing(self), trio.open_nursery() as nursery:
                     nursery.start_soon(self._read)
-                    nursery.start_soon(self._timer.keep, nursery.cancel_scope)
+                    nursery.start_soon(self._timer.run, nursery.cancel_scope)
                     await keep_sending(self.link, self, self._wakeup, read_clocks)
                     nursery.cancel_scope.cancel()
             except* _StreamLost:

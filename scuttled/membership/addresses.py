@@ -146,7 +146,7 @@ def is_for_others(text: str) -> bool:
     return not (ip.is_unspecified or ip.is_link_local or ip.is_multicast)
 
 
-def is_elsewhere(text: str) -> bool:
+def is_remote(text: str) -> bool:
     """Return whether a member's address is beyond this machine."""
     try:
         return bool(text) and not is_loopback(parse_address(text).host)

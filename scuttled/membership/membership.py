@@ -232,9 +232,9 @@ class Membership:
             self.slept_ms = me.slept_ms
         away_ms = wall_ms - hlc_ms
         if hlc_ms and away_ms > self.settings.forget_after_ms // 2:
-            self.leap(away_ms)
+            self.note_clock_jump(away_ms)
 
-    def leap(self, jump_ms: int) -> None:
+    def note_clock_jump(self, jump_ms: int) -> None:
         """Record that the wall clock advanced by `jump_ms` while no member could be reached.
 
         The clock was set, or this node was away. That time does not count against members that are
@@ -246,7 +246,9 @@ class Membership:
         """Read the rows that are new."""
         log = self.model.log
         self._roster = self._namesakes = None
-        if self._cursor < log.born:  # the state was replaced, and some rows are gone (clock_repair)
+        if (
+            self._cursor < log.origin
+        ):  # the state was replaced, and some rows are gone (clock_repair)
             for rows in (self.known, self.stopped, self.verdicts, self.cuts, self.folds):
                 rows.clear()
         start, self._cursor = self._cursor, log.end
@@ -463,7 +465,7 @@ class Membership:
         self.model.discard(node_id.hex(), wall_ms)
         self._on_write()
 
-    def forget_ghosts(self, wall_ms: int) -> None:
+    def forget_diskless(self, wall_ms: int) -> None:
         """Delete the rows of nodes without disk that no longer count.
 
         Each start of such a node is another member, so their rows would accumulate for ever.

@@ -88,7 +88,7 @@ class Queries:
         self._forward(query, self._links.values())
 
     @property
-    def waits(self) -> bool:
+    def is_waiting(self) -> bool:
         """Whether this node waits for answers."""
         return bool(self._inquiries)
 
@@ -103,7 +103,7 @@ class Queries:
 
     def _forward(self, query: Query, links: Iterable[Link]) -> None:
         for link in links:
-            if link.knows(QUERIES):
+            if link.supports(QUERIES):
                 link.send(query)
 
     # --- messages from links ---

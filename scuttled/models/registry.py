@@ -66,7 +66,7 @@ def make_model(name: str, data_type: str, author: Author) -> Scuttlebutt:
     return MODELS[data_type](name, author)
 
 
-def whole(model: Scuttlebutt, *, kinds: bool = False) -> tuple[str, bytes]:
+def dump_value(model: Scuttlebutt, *, kinds: bool = False) -> tuple[str, bytes]:
     """Return the whole content of a model as one value: its kind (text, bytes, json) and its bytes.
 
     With `kinds`, JSON is in the exact form (see `payload`).

@@ -26,11 +26,11 @@ class Capacity:
     """Capacity of one node, in approximate bytes of memory."""
 
     def __init__(self, models: Mapping[str, Scuttlebutt], max_bytes: int) -> None:
-        self.most = max_bytes
+        self.max_bytes = max_bytes
         self._models = models
         self._sizes: dict[str, int] = {}  # bytes by model, when all were last measured
         self._total = 0  # their sum
-        self.is_old = True  # the next write has to measure all models again
+        self.is_stale = True  # the next write has to measure all models again
         self._is_granted = False  # True within `granted`
         # Bytes for which the disk has room. Deletions are saved even if there is none.
         self.disk_space: float = inf
@@ -39,15 +39,15 @@ class Capacity:
         """Measure all models, and return their size in bytes."""
         self._sizes = {name: model.memory_bytes for name, model in self._models.items()}
         self._total = sum(self._sizes.values())
-        self.is_old = False
+        self.is_stale = False
         return self._total
 
     @property
     def is_full(self) -> bool:
         """Whether nothing may be added, according to the last measurement."""
-        if self.is_old:
+        if self.is_stale:
             self.used()
-        return self._total >= self.most or not self.disk_space
+        return self._total >= self.max_bytes or not self.disk_space
 
     def _disk_full_error(self, growth: int) -> StorageError:
         if not self.disk_space:
@@ -67,9 +67,9 @@ class Capacity:
             raise self._disk_full_error(size)
         model = self._models.get(name)
         growth = 0 if model is None else model.memory_bytes - self._sizes.get(name, 0)
-        if self.is_old or self._total + growth >= self.most:
-            if (used := self.used()) >= self.most:
-                share = f"{format_bytes(used)} of {format_bytes(self.most)}"
+        if self.is_stale or self._total + growth >= self.max_bytes:
+            if (used := self.used()) >= self.max_bytes:
+                share = f"{format_bytes(used)} of {format_bytes(self.max_bytes)}"
                 message = f"write rejected: keys use {share} (storage.max_size)"
                 raise StorageError(message, hint=MEMORY_HINT)
 
@@ -81,9 +81,9 @@ class Capacity:
         if growth > self.disk_space:
             raise self._disk_full_error(growth)
         used = self.used()
-        excess = used + growth - self.most
+        excess = used + growth - self.max_bytes
         if growth > 0 and excess > 0:
-            size = f"{format_bytes(used + growth)} of {format_bytes(self.most)}"
+            size = f"{format_bytes(used + growth)} of {format_bytes(self.max_bytes)}"
             message = f"write rejected: keys would use {size} (storage.max_size)"
             message = f"{message}, {format_bytes(excess)} too much"
             raise StorageError(message, hint=MEMORY_HINT)

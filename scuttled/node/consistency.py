@@ -259,7 +259,7 @@ class Repair:
             return session.round > begun_round and session.complete and session.synced
         if session.open:
             self._begun[node_id, model] = (session, session.round)
-            link.exchange.send_whole(model)
+            link.exchange.start_repair(model)
         return False
 
 

@@ -5,10 +5,10 @@ New updates wake storage. It writes what `for_journal` returns to its journal, a
 changed, `for_database`, to its database, and then calls `note_in_database`. Storage also reports
 what the disk does:
 
-             fails(message)                    relay_unsaved(True)
+          set_failure(message)                 relay_unsaved(True)
     works  ---------------->  failing  ---------------------->  failing, relaying
            <----------------           (a mark says so on disk)
-             fails("")
+          set_failure("")
 
 While the disk fails, writes of users are rejected, and those under way wait; reads go on. If the
 disk is full, writes that free something are accepted. While the node *relays*, it sends updates
@@ -36,7 +36,7 @@ from scuttled.subscribers import Subscribers
 
 HLC_AHEAD_TICKS = 1000 * TICKS_PER_MS  # how far ahead of its use the clock is saved
 
-ShowModel = Callable[[Scuttlebutt], None]
+NotifyLinks = Callable[[Scuttlebutt], None]
 
 
 class Durability:
@@ -46,12 +46,12 @@ class Durability:
         self,
         models: Mapping[str, Scuttlebutt],
         author: Author,
-        show: ShowModel,
+        notify_links: NotifyLinks,
         waiters: Subscribers,
         *,
         stored: bool,
     ) -> None:
-        """`show` is called with each model whose links may send more.
+        """`notify_links` is called with each model whose links may send more.
 
         `waiters` are woken when the disk fails, or works again.
         """
@@ -60,8 +60,8 @@ class Durability:
         # False for a node that lives in memory. Its updates then need no disk.
         self.stored = stored
         # Why the disk accepts no writes, or "" while it does.
-        self.failing = ""
-        # The remedy for `failing`, or "" if none is known.
+        self.failure = ""
+        # The remedy for `failure`, or "" if none is known.
         self.hint = ""
         # Why the database can't be written although the journal takes updates; "" if it can.
         self.delay = ""
@@ -73,13 +73,13 @@ class Durability:
         self.relays_unsaved = False
         # True if the database has to be written at once, since the journal can't say what changed.
         self.needs_database = False
-        self._show = show
+        self._notify_links = notify_links
         self._waiters = waiters
         # Woken when there is something for storage to do.
         self.storage = Subscribers()
         # Contains every model that is not saved completely, and possibly others.
         self._dirty: dict[str, Scuttlebutt] = {}
-        # How many contexts of `as_one` hold back each model. A model is not saved meanwhile.
+        # How many contexts of `atomically` hold back each model. A model is not saved meanwhile.
         self._held: Counter[str] = Counter()
         # The clock on disk. It is at or above the timestamp of every saved update of this node
         # (I1).
@@ -110,10 +110,10 @@ class Durability:
         self.is_stuck = self.is_stuck and not urgent
         self.note_change(model)
         if self.relays_unsaved or not self.stored:
-            self._show(model)
+            self._notify_links(model)
 
     @contextmanager
-    def as_one(self, names: Collection[str]) -> Iterator[None]:
+    def atomically(self, names: Collection[str]) -> Iterator[None]:
         """Save the writes to these models together, after the context ends.
 
         Other writes to these models wait for it, too, and so does the database.
@@ -156,14 +156,14 @@ class Durability:
             note_in_journal(model, part)
             if model.is_saved:
                 self._dirty.pop(part.name, None)
-            self._show(model)
+            self._notify_links(model)
         self._note_hlc(batch)
 
     def for_database(self) -> Batch | None:
         """Return everything that has changed since the database was written, or None.
 
         The batch may be empty if the database is needed nevertheless, for a new life or to see
-        whether the disk works again. While `as_one` holds a model back, there is none: what the
+        whether the disk works again. While `atomically` holds a model back, there is none: what the
         journal has of that model would be deleted after the transaction.
         """
         if self._held:
@@ -171,7 +171,7 @@ class Durability:
         parts = [
             database_part(model) for model in self.models.values() if not is_in_database(model)
         ]
-        is_needed = parts or self.needs_database or self.failing
+        is_needed = parts or self.needs_database or self.failure
         self.needs_database = False
         # The journal may have had the latest value, and is deleted after the transaction.
         hlc = self._hlc_to_save() or self._hlc_saved
@@ -182,7 +182,7 @@ class Durability:
         for part in batch.models:
             model = self.models[part.name]
             note_in_database(model, part)
-            self._show(model)
+            self._notify_links(model)
         self._life_in_database = batch.life
         self._note_hlc(batch)
 
@@ -209,12 +209,12 @@ class Durability:
 
     # --- state of the disk ---
 
-    def fails(self, message: str, hint: str = "", *, is_full: bool = False) -> None:
+    def set_failure(self, message: str, hint: str = "", *, is_full: bool = False) -> None:
         """Record why the disk accepts no writes; "" if it does again. Wake waiting writers.
 
         `hint` says what helps.
         """
-        self.failing = message
+        self.failure = message
         self.hint = hint
         self.is_full = is_full
         self.is_stuck = bool(message)
@@ -233,12 +233,12 @@ class Durability:
         self.relays_unsaved = on
         for model in self.models.values():
             model.log.storage.relays_unsaved = on
-            self._show(model)
+            self._notify_links(model)
 
     def check_writable(self, *, frees: bool = False) -> None:
         """Raise StorageError while the disk fails. A full disk accepts writes with `frees`."""
-        if self.failing and not (frees and self.is_full):
-            raise StorageError(f"can't write: {self.failing}; reads and gossip continue")
+        if self.failure and not (frees and self.is_full):
+            raise StorageError(f"can't write: {self.failure}; reads and gossip continue")
 
     def forget_saved(self) -> None:
         """Mark everything as not saved, because storage has lost all its data."""
@@ -253,8 +253,8 @@ class Durability:
     def is_settled(self) -> bool:
         """Whether storage is ready for a model to be replaced."""
         under_way = any(model.log.storage.replaced for model in self.models.values())
-        return not (self.failing or self.relays_unsaved or under_way)
+        return not (self.failure or self.relays_unsaved or under_way)
 
-    def hlc_fell(self) -> None:
+    def note_hlc_lowered(self) -> None:
         """Have a lower clock saved, because the future was taken back."""
         self._hlc_saved = 0

@@ -15,7 +15,7 @@ from math import inf
 from typing import TypeVar
 
 from scuttled.errors import DataError, Refused
-from scuttled.membership.addresses import Addresses, is_elsewhere
+from scuttled.membership.addresses import Addresses, is_remote
 from scuttled.membership.cleanup import Cleanup, folded_of
 from scuttled.membership.failure_detector import FailureDetector
 from scuttled.membership.membership import FORGOTTEN, MEMBERS, Membership, NodeSettings
@@ -30,7 +30,7 @@ from scuttled.node.durability import Durability
 from scuttled.node.rollback_detection import RollbackDetection
 from scuttled.node.timekeeping import Timekeeping, keep_ended, renew_leases
 from scuttled.protocol.flow_control import RATES, FlowControl
-from scuttled.protocol.handshake import Refusal, prefers, replaced
+from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_link
 from scuttled.protocol.host import Gate, Host
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import (
@@ -113,7 +113,7 @@ class Node(Host[Link]):
         self.members = Membership(
             rows, author, settings, stored=stored, wrote=lambda: self.accepted(rows, urgent=False)
         )
-        self.addresses = Addresses(settings.address, settings.listen, self._reaches_beyond)
+        self.addresses = Addresses(settings.address, settings.listen, self._has_remote_members)
         self.queries = Queries(author, self.models, self.links, settings.incarnation, self.waiters)
         self.acknowledgements = Acknowledgements(self.queries, self.members, self.links)
         self.failure_detector = FailureDetector(self.queries, self.members, self.links)
@@ -133,7 +133,7 @@ class Node(Host[Link]):
         # --- clocks, and states that were lost or replaced
         self.time = Timekeeping(settings.max_skew_ms)
         self.replaced = ReplacedStates()
-        self._past = RollbackDetection(self.models, author)
+        self._rollbacks = RollbackDetection(self.models, author)
         # By model, the end of its log when it was loaded.
         self._begun_at: dict[str, int] = {}
         # Describes the older node that has our id, or "" if there is none. The owner of the node
@@ -143,9 +143,9 @@ class Node(Host[Link]):
         # have to raise the floor.
         self.alone = True
         # Number of updates refused so far because they were stamped in the future.
-        self.future = 0
+        self.future_count = 0
         # Number of updates refused so far because they could not be verified, by cause.
-        self.doubted: Counter[str] = Counter()
+        self.unverified_counts: Counter[str] = Counter()
         # The wall clock at the last call of `maintain`, in ms.
         self.wall_ms = 0
         # When `maintain` last checked the members, and when it last removed old rows.
@@ -182,7 +182,7 @@ class Node(Host[Link]):
                 model.in_database,
             )
         self._begun_at = {name: model.log.end for name, model in self.models.items()}
-        self._past.begin(wall_ms)
+        self._rollbacks.begin(wall_ms)
         hlc_ms = self.author.hlc.last // TICKS_PER_MS
         self.members.begin(hlc_ms, wall_ms)
         self.wall_ms = wall_ms
@@ -190,7 +190,7 @@ class Node(Host[Link]):
         self._announce(wall_ms)
         if self.trust is not None:
             self.trust.begin(wall_ms)
-        for slots in self._slots():
+        for slots in self._slot_models():
             if keep_ended(slots, wall_ms):
                 self.accepted(slots)
 
@@ -253,7 +253,7 @@ class Node(Host[Link]):
     def user_models(self) -> Iterator[Scuttlebutt]:
         return (model for model in self.models.values() if not model.is_system)
 
-    def _slots(self) -> Iterator[Slots]:
+    def _slot_models(self) -> Iterator[Slots]:
         return (model for model in self.models.values() if isinstance(model, Slots))
 
     # --- accepted updates ---
@@ -279,7 +279,7 @@ class Node(Host[Link]):
         self.queries.clocks_rose()
         self.waiters.wake()
 
-    def hurry(self, model: Scuttlebutt) -> None:
+    def replicate_now(self, model: Scuttlebutt) -> None:
         """Speed up the model's replication: a writer waits until other members have it on disk."""
         model.hurry()
         self.maintenance.wake()
@@ -288,13 +288,13 @@ class Node(Host[Link]):
 
     def expire(self, wall_ms: int) -> None:
         """Remove the keys whose time is over."""
-        for model in self._slots():
+        for model in self._slot_models():
             if model.expire(wall_ms):
                 self.accepted(model)
 
     def next_expiry_ms(self) -> int | None:
         return min(
-            (due for model in self._slots() if (due := model.next_expiry_ms())), default=None
+            (due for model in self._slot_models() if (due := model.next_expiry_ms())), default=None
         )
 
     def maintain(self, now: Instant) -> None:
@@ -306,7 +306,7 @@ class Node(Host[Link]):
         links = self.links.values()
         self.time.measure(self.author.hlc.last // TICKS_PER_MS, now.wall_ms)
         # Peers on this machine have the same clock, which proves nothing if there are others.
-        peers = [link for link in links if not (link.channel.local and self._reaches_beyond())]
+        peers = [link for link in links if not (link.channel.local and self._has_remote_members())]
         self.time.note_links(peers, now)
         is_ready = self.durability.is_settled and not self.duplicate_id
         if is_ready and self.time.may_take_back(peers, now):
@@ -325,25 +325,25 @@ class Node(Host[Link]):
             if members.forgot_me:
                 self.notices.warn(FORGOTTEN)
             self._announce(now.wall_ms)
-            members.forget_ghosts(now.wall_ms)
+            members.forget_diskless(now.wall_ms)
             # The difference is negative if the clock was ahead.
             if abs(now.wall_ms - self._pruned_ms) >= PRUNE_INTERVAL_MS:
                 self._pruned_ms = now.wall_ms
                 members.remove_old(now.wall_ms)
             for name in members.new_namesakes():
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
-            self.capacity.is_old = True
+            self.capacity.is_stale = True
         self.failure_detector.maintain(now)
-        slots = [model for model in self._slots() if not model.is_system]
+        slots = [model for model in self._slot_models() if not model.is_system]
         for model in self.cleanup.maintain(slots, links, now, alone=self.alone):
             self.accepted(model, urgent=False)
-        if self.queries.waits:
+        if self.queries.is_waiting:
             self.waiters.wake()  # callers may have to repeat their queries
 
     def maintain_in_s(self) -> float:
         """Return the seconds until `maintain` is due, unless it is woken earlier."""
         is_soon = (
-            self.queries.waits
+            self.queries.is_waiting
             or self.failure_detector.is_in_progress
             or self.cleanup.is_in_progress
         )
@@ -354,7 +354,7 @@ class Node(Host[Link]):
         self.settings = self.members.settings = settings
         self.max_skew_ms = self.time.max_skew_ms = settings.max_skew_ms
         self.addresses.advertise = settings.address
-        self.capacity.most = settings.max_bytes
+        self.capacity.max_bytes = settings.max_bytes
         for link in self.links.values():
             link.exchange.allow_skew(settings.max_skew_ms)
 
@@ -373,13 +373,13 @@ class Node(Host[Link]):
         if asleep_s - self._asleep_s >= SLEPT_S:
             self.members.slept_ms = now.wall_ms
         self._asleep_s = asleep_s
-        jump_ms = self.time.look(now, steady_s)
+        jump_ms = self.time.detect_jump(now, steady_s)
         if not jump_ms:
             return
-        self.members.leap(jump_ms)
+        self.members.note_clock_jump(jump_ms)
         # The machine may have been reset to a snapshot while it ran.
-        self._past.begin(now.wall_ms)
-        for model in self._slots():
+        self._rollbacks.begin(now.wall_ms)
+        for model in self._slot_models():
             # A key that had expired by the old time stays expired, whether that was announced or
             # not.
             changed = False
@@ -387,7 +387,7 @@ class Node(Host[Link]):
                 changed = True
             since = self._begun_at.get(model.name, 0)
             changed |= renew_leases(model, since, jump_ms, now.wall_ms)
-            changed |= keep_ended(model, now.wall_ms, self.time.leapt)
+            changed |= keep_ended(model, now.wall_ms, self.time.previously_skipped)
             if changed:
                 self.accepted(model)
 
@@ -404,10 +404,10 @@ class Node(Host[Link]):
         limit = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
         models = list(self.models.values())
         report, changed, discarded, given_up = take_back(models, self.author, now.wall_ms, limit)
-        self._past.begin(now.wall_ms)
+        self._rollbacks.begin(now.wall_ms)
         self.replaced.note_taken_back(changed, discarded, given_up)
         self.replaced.taken_back.append(report)
-        self.durability.hlc_fell()
+        self.durability.note_hlc_lowered()
         self.notices.warn(report.summary)
         if self.trust is not None:
             self.trust.restore(now.wall_ms)
@@ -421,7 +421,7 @@ class Node(Host[Link]):
         """Continue as another life and save everything again, because storage has lost its data."""
         self.durability.forget_saved()
         self.author.begin_life(life)
-        self._past.begin(wall_ms)
+        self._rollbacks.begin(wall_ms)
         self._announce(wall_ms)
 
     def change_id(self, node_id: NodeId, wall_ms: int) -> None:
@@ -430,7 +430,7 @@ class Node(Host[Link]):
         self.duplicate_id = ""
         self.author.node_id = node_id
         self.author.begin_life(1)
-        self._past.begin(wall_ms)
+        self._rollbacks.begin(wall_ms)
         if self.trust is not None:
             self.trust.change_key()
         self._announce(wall_ms)
@@ -444,10 +444,10 @@ class Node(Host[Link]):
 
     def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
         mine = self.author.source
-        if not self._past.is_forgotten(model, times.get(mine, 0)):
+        if not self._rollbacks.is_forgotten(model, times.get(mine, 0)):
             return
         most = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS  # a peer's value, so limited (I9)
-        claim_less = self._past.give_up(times, now.wall_ms, most)
+        claim_less = self._rollbacks.give_up(times, now.wall_ms, most)
         for held in claim_less:
             self.accepted(held, urgent=False)
         self.notices.warn(
@@ -466,11 +466,11 @@ class Node(Host[Link]):
         """Write this node's row of `_members` if it is no longer true."""
         self.members.announce(self.addresses.offered(), wall_ms)
 
-    def _reaches_beyond(self) -> bool:
+    def _has_remote_members(self) -> bool:
         """Return whether parts of the cluster are on other machines, as far as this node knows."""
         members = self.members.known.values()
         return any(not link.channel.local for link in self.links.values()) or any(
-            is_elsewhere(member.address) for member in members
+            is_remote(member.address) for member in members
         )
 
     def stop(self, wall_ms: int) -> None:
@@ -504,9 +504,9 @@ class Node(Host[Link]):
         if other is not None and other.peer and other is not link and other.ended is None:
             again = peer.incarnation != other.peer.incarnation
             smaller = self.author.node_id < peer.node_id
-            if not prefers(link.dialled, other.dialled, restarted=again, smaller=smaller):
+            if not replaces_link(link.dialled, other.dialled, restarted=again, smaller=smaller):
                 raise Refusal(Code.DUPLICATE, f"{peer.name} is already linked")
-            other.close(*replaced(other.peer, peer))
+            other.close(*replacement_reason(other.peer, peer))
         self.links[peer.node_id] = link
         self.alone = False
         self.members.names.setdefault(peer.node_id, peer.name)
@@ -518,11 +518,11 @@ class Node(Host[Link]):
     def other_links(self, link: Link) -> list[Link]:
         return [other for other in self.links.values() if other is not link and not other.ended]
 
-    def gone(self, link: Link) -> None:
+    def on_link_down(self, link: Link) -> None:
         """Record that a link has ended."""
         if link.peer is not None and self.links.get(link.peer.node_id) is link:
             del self.links[link.peer.node_id]
-            if link.exchange.eager and link.knows(LAZY):  # not that of a program
+            if link.exchange.eager and link.supports(LAZY):  # not that of a program
                 # It may have been the only link that sent updates at once. Let all others do so
                 # until it is clear again which one is the fastest.
                 for other in self.links.values():
@@ -584,8 +584,8 @@ class Node(Host[Link]):
     ) -> None:
         if received.refused or received.doubted:
             assert link.peer is not None
-            self.future += received.refused
-            self.doubted.update(received.doubted)
+            self.future_count += received.refused
+            self.unverified_counts.update(received.doubted)
             name_of = self.members.name_of
             self.notices.rejected(
                 link.peer.name, model, received, name_of, self.max_skew_ms, link.received_at
@@ -594,7 +594,7 @@ class Node(Host[Link]):
             self.flow_control.count(model.data_type, received.end - received.start)
         # This comes before links learn of the update: peers that have it from elsewhere wait, too.
         if delta.hurry:
-            self.hurry(model)
+            self.replicate_now(model)
         if received.end > received.start or delta.commit:
             self.accepted(model, urgent=False)
 
@@ -629,7 +629,7 @@ class Node(Host[Link]):
                 note = self.notices.info if report.lost_nothing else self.notices.warn
                 note(report.summary)
             if report.life:
-                self._past.begin(now.wall_ms)
+                self._rollbacks.begin(now.wall_ms)
             if self.trust is not None and model is self.trust.model:
                 self.trust.restore(now.wall_ms)  # a RESET removes no statement
             self._announce(now.wall_ms)

@@ -62,7 +62,7 @@ class ThroughputMeter:
         self._rounds: dict[str, list[Totals]] = {}  # by type, the latest last
         self._samples: dict[Link, dict[str, Sample]] = {}
 
-    def turn(self, now: Instant) -> None:
+    def end_round(self, now: Instant) -> None:
         """Begin a new round if it is time: measure all links, and adapt the rates."""
         if now.mono_s - self._round_began_s < ROUND_S * 0.9:
             return
@@ -77,7 +77,7 @@ class ThroughputMeter:
         self._ends = ends
         for model in self.node.user_models():
             # The gap of a RESET contains no updates.
-            start = max(previous_ends.get(model.name, 0), model.log.born)
+            start = max(previous_ends.get(model.name, 0), model.log.origin)
             new = max(model.log.end - start, 0)
             self.arrived[model.data_type] = self.arrived.get(model.data_type, 0) + new
 
@@ -87,7 +87,7 @@ class ThroughputMeter:
                 flow.note(Bottleneck(self.node.author.node_id, now.wall_ms, per_s), now.mono_s)
         for name in dict.fromkeys([*self.arrived, *flow_control.flows]):
             if (flow := flow_control.flow(name)) is not None:
-                flow.turn(*self._write_rates(name, now.mono_s), now.mono_s)
+                flow.end_round(*self._write_rates(name, now.mono_s), now.mono_s)
         if flow_control.active and not was_active:
             for link in self.node.links.values():
                 link.rearm()
@@ -105,7 +105,7 @@ class ThroughputMeter:
     def _write_rates(self, name: str, now_s: float) -> tuple[float, float]:
         """Return how many updates a second were written here, and how many arrived in total."""
         rounds = self._rounds.setdefault(name, [])
-        from_peers = self.node.flow_control.came.get(name, 0)
+        from_peers = self.node.flow_control.received.get(name, 0)
         rounds.append(Totals(now_s, self.arrived.get(name, 0), from_peers))
         del rounds[: -RATE_ROUNDS - 1]
         first, last = rounds[0], rounds[-1]
@@ -140,10 +140,10 @@ class ThroughputMeter:
         for session in sessions:
             if session.open and session.cursor < session.model.log.visible:
                 # The stream may be full, so that nothing is drawn at all.
-                session.flight.drew(now_s, left=True)
+                session.flight.note_draw(now_s, left=True)
         flights = [session.flight for session in sessions]
         arrived = sum(flight.arrived for flight in flights)
-        left_s = min(flight.left_s for flight in flights)
+        left_s = min(flight.backlog_since_s for flight in flights)
 
         last = samples.get(name, Sample(now_s, arrived))
         elapsed_s = now_s - last.at_s

@@ -63,19 +63,19 @@ class Timekeeping:
         # When the wall clock was last set, in seconds of the monotonic clock.
         self.jumped_s = -inf
         # The times that the wall clock skipped when it was set the time before last.
-        self.leapt = range(0)
+        self.previously_skipped = range(0)
         # The same for the last time. At first, this is the time without a daemon.
         self._skipped = range(0)
-        # Our latest timestamp before the first call of `look`, in ms.
+        # Our latest timestamp before the first call of `detect_jump`, in ms.
         self._start_hlc_ms = 0
-        # Wall clock minus steady clock, at the last call of `look`.
+        # Wall clock minus steady clock, at the last call of `detect_jump`.
         self._offset_ms: float | None = None
         # The latest clock of each peer, at most CLOCKS_MAX. Each is dropped after MEASUREMENT_S.
         self._clocks: dict[NodeId | str, _PeerClock] = {}
         # Since when more clocks agree with ours than differ, or None if they do not.
         self._agreed_s: float | None = None
 
-    def look(self, now: Instant, steady_s: float) -> int:
+    def detect_jump(self, now: Instant, steady_s: float) -> int:
         """Return by how many ms the wall clock was set since the last call; 0 if it was not.
 
         `steady_s` goes on while the machine sleeps, as the wall clock does.
@@ -89,7 +89,7 @@ class Timekeeping:
         if abs(jump_ms) < JUMP_MS:
             return 0
         self.jumped_s = now.mono_s
-        self.leapt = self._skipped
+        self.previously_skipped = self._skipped
         self._skipped = range(now.wall_ms - jump_ms + 1, now.wall_ms + 1)
         self._clocks.clear()  # they were compared with the old time
         self._agreed_s = None
@@ -204,7 +204,7 @@ class Timekeeping:
             return f"{problem}; they are restamped once a peer with a matching clock is linked"
         return f"{problem}; they are being restamped: the clock matches {_names(self._agreeing())}"
 
-    def unseen(self, ttl_ms: int) -> str:
+    def ttl_warning(self, ttl_ms: int) -> str:
         """Return a warning for a key that is written now, if some peers will never show it.
 
         Their clocks are further ahead than its TTL. Returns "" if there are none.

@@ -227,4 +227,4 @@ class Bridge:
 
     def _log_starts(self) -> tuple[int, ...]:
         """Return where the log of each part begins, which is later after a RESET."""
-        return tuple(model.log.born for _, model in self.parts())
+        return tuple(model.log.origin for _, model in self.parts())

@@ -258,7 +258,7 @@ def run_flow(
     """
     limits = [UNLIMITED] * LIMITED_FROM_S + [budget] * (HALVED_FROM_S - LIMITED_FROM_S)
     limits += [budget // 2] * (FLOW_S - HALVED_FROM_S)
-    flows = [Flow(0.0, laws=PAPER) for _ in range(nodes)]
+    flows = [Flow(0.0, tuning=PAPER) for _ in range(nodes)]
     return _run(order, Timetable(seed, nodes, keys), limits, flows)
 
 
@@ -294,8 +294,8 @@ def _run(
             if flows and second >= LIMITED_FROM_S:
                 # They exchange their rates. The node that began also counts a new round.
                 node_rates, peer_rates = flows[node].rates, flows[peer].rates
-                flows[node].meet(node_rates, peer_rates)
-                flows[peer].meet(peer_rates, node_rates)
+                flows[node].exchange_rates(node_rates, peer_rates)
+                flows[peer].exchange_rates(peer_rates, node_rates)
                 flows[node].next_round(over=lacking > limit)
         run.measure(copies, second + 1)
         run.rate.append(float(np.mean(rates)))

@@ -76,7 +76,7 @@ def _unexpected(value: object, expected: str) -> RemoteProtocolError:
     return RemoteProtocolError(f"{value!r:.60} is not {expected}")
 
 
-def _whole(most: int, least: int = 0) -> Reader:
+def _integer(most: int, least: int = 0) -> Reader:
     def read(value: object) -> int:
         if type(value) is not int or not least <= value <= most:
             raise _unexpected(value, f"a whole number from {least} to {most}")
@@ -223,11 +223,11 @@ def _sums(value: object) -> list[int]:
     return sums
 
 
-_number = _whole(TIMESTAMP_MAX)
-_hash = _whole(2**64 - 1)
-_buckets = _list(_whole(BUCKETS - 1), BUCKETS)
+_number = _integer(TIMESTAMP_MAX)
+_hash = _integer(2**64 - 1)
+_buckets = _list(_integer(BUCKETS - 1), BUCKETS)
 _node_id = _bytes(NODE_ID_BYTES)
-_eight = _bytes(8)
+_bytes8 = _bytes(8)
 _times = _map(checked_source, _number)
 _address = _lenient(_label, "")
 _clock_and_floor = _fields(lambda clock, floor: (clock, floor), _times, _times)
@@ -238,7 +238,7 @@ _report = _fields(
     _rate(0.0),
     _optional(_rate(-RATE_MAX)),
     _list(_bottleneck, BOTTLENECKS_MAX, tuple),
-    _whole(PEERS_MAX, least=1),
+    _integer(PEERS_MAX, least=1),
 )
 _flows = _map(_label, _report, TYPES_MAX)
 
@@ -248,9 +248,9 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
     HELLO: (
         Hello,
         (
-            _number, _number, _label, _node_id, _eight, _label, _label, _label, _number,
+            _number, _number, _label, _node_id, _bytes8, _label, _label, _label, _number,
             _list(_label, FEATURES_MAX, tuple), _number, _meta, _address, _address,
-            _lenient(_whole(PORT_MAX), 0),
+            _lenient(_integer(PORT_MAX), 0),
         ),
     ),
     CLOCK: (
@@ -268,17 +268,17 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
     ERROR: (ErrorMessage, (_number, _message, _label)),
     RESET: (Reset, (_label, _number, _runs, _number, _optional(_clock_and_floor))),
     ASK: (Ask, (_number, _label, _number, _buckets)),
-    TELL: (Tell, (_number, _label, _eight, _buckets, _sums, _map(_key, _hash))),
+    TELL: (Tell, (_number, _label, _bytes8, _buckets, _sums, _map(_key, _hash))),
     JOIN: (Join, (_secret,)),
     PROOF: (Proof, (_bytes(32), _bytes(64))),
-    QUERY: (Query, (_eight, _number, _number, _map(_label, _times), _map(_label, _eight))),
-    RESPONSE: (Response, (_eight, _number, _map(_node_id, _reply))),
+    QUERY: (Query, (_bytes8, _number, _number, _map(_label, _times), _map(_label, _bytes8))),
+    RESPONSE: (Response, (_bytes8, _number, _map(_node_id, _reply))),
     PACE: (PaceMessage, (_flag,)),
 }  # fmt: skip
 _TYPES = {make: kind for kind, (make, _) in _MESSAGES.items()}
 _READERS = {kind: _fields(make, *readers) for kind, (make, readers) in _MESSAGES.items()}
 # How many fields at the end are left out if the last one is empty. Older releases do not know them.
-_LATER: dict[type, int] = {ClockMessage: 3, Ping: 1, Pong: 1}
+_OPTIONAL_FIELDS: dict[type, int] = {ClockMessage: 3, Ping: 1, Pong: 1}
 
 _pack = msgpack.Packer(autoreset=True).pack
 
@@ -289,8 +289,8 @@ def encode(message: Message) -> bytes:
     fields: list[Any] = [_TYPES[kind], *message]
     if kind is Delta or kind is Reset:
         fields[3] = [*chain.from_iterable(fields[3])]  # source, records, source, records ...
-    elif kind in _LATER and not fields[-1]:
-        del fields[-_LATER[kind] :]
+    elif kind in _OPTIONAL_FIELDS and not fields[-1]:
+        del fields[-_OPTIONAL_FIELDS[kind] :]
     body: bytes = _pack(fields)
     assert len(body) <= FRAME_BYTES_MAX, f"made a frame of {len(body)} bytes"
     return len(body).to_bytes(HEADER_BYTES, "big") + body
@@ -348,8 +348,8 @@ class Frames:
         """
         reader = self._reader
         return {
-            "bytes of half a frame": (reader.halfway, HEADER_BYTES + reader.bytes_max),
-            "bytes of the frame awaited": (reader.awaited, reader.bytes_max),
+            "bytes of half a frame": (reader.buffered_bytes, HEADER_BYTES + reader.bytes_max),
+            "bytes of the frame awaited": (reader.expected_bytes, reader.bytes_max),
         }
 
 

@@ -85,7 +85,7 @@ ASK_AGAIN_S = 1.0
 LINKS_MIN = 3
 
 
-class Carrier:
+class LinkState:
     """What a link and its exchange share."""
 
     def __init__(self, now: Instant) -> None:
@@ -111,7 +111,7 @@ class Carrier:
         self.wake: Callable[[], None] = lambda: None
         self.rearm: Callable[[], None] = lambda: None
 
-    def knows(self, feature: str) -> bool:
+    def supports(self, feature: str) -> bool:
         """Return whether the peer supports a feature."""
         return self.peer is not None and feature in self.peer.features
 
@@ -119,7 +119,7 @@ class Carrier:
 class Exchange:
     """The sessions of one link. It has none until `begin` is called, when the link is up."""
 
-    def __init__(self, host: Host[Any], link: Carrier) -> None:
+    def __init__(self, host: Host[Any], link: LinkState) -> None:
         self.host = host
         self.link = link
         self.sessions: dict[str, Session] = {}
@@ -128,7 +128,7 @@ class Exchange:
         self.stopped: dict[str, str] = {}
         # Sent before all else: for each model that this end refuses, why it has stopped; and under
         # None the mode that this end wants. A later message replaces an earlier one.
-        self._first: dict[str | None, ErrorMessage | PaceMessage] = {}
+        self._priority_messages: dict[str | None, ErrorMessage | PaceMessage] = {}
         # Sessions that are not at rest, in the order in which they are served. A write changes one
         # of perhaps a thousand models, so everything below looks at these only.
         self._active: dict[str, Session] = {}
@@ -147,7 +147,7 @@ class Exchange:
 
         If `lazy`, the link begins in lazy mode, provided that the peer supports it.
         """
-        self.eager = not (lazy and self.link.knows(LAZY))
+        self.eager = not (lazy and self.link.supports(LAZY))
         for model in models:
             # The peer would close the link at a clock that long.
             if model.overfull:
@@ -190,7 +190,7 @@ class Exchange:
         """Return the current and the maximum size of what is held besides the sessions (I7)."""
         return {
             "models that stopped": (len(self.stopped), STOPPED_MAX),
-            "messages to send first": (len(self._first), len(self.stopped) + 1),
+            "messages to send first": (len(self._priority_messages), len(self.stopped) + 1),
         }
 
     # --- called by the node ---
@@ -202,7 +202,7 @@ class Exchange:
             if self.link.up and model.name not in self.stopped:
                 self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
             return
-        if session.cursor < model.log.born:
+        if session.cursor < model.log.origin:
             self.restart(model)
         self._schedule_updates(session)
         if not self.eager:
@@ -210,16 +210,16 @@ class Exchange:
         elif session.receipts.due:
             self._schedule_have(session)
 
-    def send_whole(self, name: str) -> None:
+    def start_repair(self, name: str) -> None:
         """Have both ends send all they hold of a model, whatever the clocks cover (repair)."""
         if (session := self.sessions.get(name)) is not None:
-            session.whole_due = True
+            session.repair_due = True
             self._schedule_clock(session, self.link.received_at.mono_s)
 
     def restart(self, model: Scuttlebutt) -> None:
         """Restart the session of `model`, whose state was replaced. The link stays up."""
         if (session := self.sessions.get(model.name)) is not None:
-            session.void()
+            session.invalidate()
             self._ask_for_updates(session, self.link.received_at.mono_s)
 
     def restart_all(self) -> None:
@@ -242,7 +242,7 @@ class Exchange:
         self.sessions[model.name] = session
         return session
 
-    def take_clock(self, message: ClockMessage) -> None:
+    def receive_clock(self, message: ClockMessage) -> None:
         """Start or restart the session of a model as the peer asks, or refuse the model."""
         name = message.model
         if name in self.stopped:
@@ -269,7 +269,7 @@ class Exchange:
     def refuse_model(self, name: str, code: Code, message: str) -> None:
         """End the model on this link, and send the peer the code and the reason."""
         self._stop_model(name, message)
-        self._first[name] = ErrorMessage(code, message[: codec.MESSAGE_CHARS_MAX], name)
+        self._priority_messages[name] = ErrorMessage(code, message[: codec.MESSAGE_CHARS_MAX], name)
         self.link.wake()
 
     def _stop_model(self, name: str, message: str) -> None:
@@ -280,14 +280,14 @@ class Exchange:
         self.sessions.pop(name, None)
         self._active.pop(name, None)
 
-    def take_refusal(self, name: str, message: str) -> None:
+    def receive_refusal(self, name: str, message: str) -> None:
         """End a model that the peer refuses to share."""
         if name in self.sessions:
             self._stop_model(name, message)
 
     # --- receiving ---
 
-    def take_delta(self, delta: Delta, now: Instant) -> None:
+    def receive_delta(self, delta: Delta, now: Instant) -> None:
         """Merge the updates of `delta`, and adapt the mode of the link to what they brought.
 
         Raises RemoteProtocolError if the model has no session or an update is invalid.
@@ -309,7 +309,7 @@ class Exchange:
             # The runs before the invalid update are merged, so readers must learn of them.
             self.host.delta_merged(self.link, model, delta, Received(start, model.log.end, {}))
             raise
-        self._count_in(session, delta, now)
+        self._note_received(session, delta, now)
         if session.complete and not was_complete:
             self._send_held_clocks(session)
         if received.end > received.start:
@@ -321,24 +321,24 @@ class Exchange:
             model.hurry()
         self.host.delta_merged(self.link, model, delta, received)
 
-    def take_reset(self, message: Reset, now: Instant) -> None:
+    def receive_reset(self, message: Reset, now: Instant) -> None:
         """Gather a part of the peer's state. Hand the state to the node once it is complete."""
         if (session := self.sessions.get(message.model)) is not None:
             whole = session.receive_reset(message, now)
-            self._count_in(session, message, now)
+            self._note_received(session, message, now)
             if whole is not None:
                 self.host.reset(self.link, session.model, whole, now)
             elif session.receipts.due:
                 self._schedule_have(session)
 
-    def _count_in(self, session: Session, message: Delta | Reset, now: Instant) -> None:
+    def _note_received(self, session: Session, message: Delta | Reset, now: Instant) -> None:
         self._active[message.model] = session
         session.moved_s = self.link.moved_s = now.mono_s
         self._begin_ack_delay(now.mono_s)
         for _, records in message.runs:
             self.link.updates_in += len(records)
 
-    def take_have(self, have: Have, now: Instant) -> None:
+    def receive_have(self, have: Have, now: Instant) -> None:
         """Process an acknowledgement, which may open the in-flight window again."""
         session = self.sessions.get(have.model)
         if session is not None:
@@ -401,7 +401,7 @@ class Exchange:
     def make_eager(self) -> None:
         """Switch a lazy link to eager mode, at both ends."""
         if not self.eager:
-            self._be_eager()
+            self._enter_eager()
             self._send_mode()
 
     def _note_duplicate(self, now_s: float) -> None:
@@ -414,34 +414,34 @@ class Exchange:
         if self._duplicates < DUPLICATES_MAX or now_s < self._asked_lazy_s + ASK_AGAIN_S:
             return
         is_spare = len(self._others()) + 1 >= LINKS_MIN and self._is_dispensable()
-        if is_spare and self.link.knows(LAZY):
+        if is_spare and self.link.supports(LAZY):
             self._duplicates = 0
             self._asked_lazy_s = now_s
             if self.eager:
-                self._be_lazy()
+                self._enter_lazy()
             self._send_mode()
 
-    def take_pace(self, eager: bool) -> None:
+    def receive_pace(self, eager: bool) -> None:
         """Follow the peer's wish for eager or lazy mode. The last eager link stays eager."""
         if eager:
-            self._be_eager()
+            self._enter_eager()
         elif self._is_dispensable():
-            self._be_lazy()
+            self._enter_lazy()
         else:
             # Without any eager link, local writes would reach every peer late.
-            self._be_eager()
+            self._enter_eager()
             self._send_mode()
 
     def _is_dispensable(self) -> bool:
         """Return whether another link is eager, and leads to a node that may know others."""
-        return any(other.eager and other.link.knows(LAZY) for other in self._others())
+        return any(other.eager and other.link.supports(LAZY) for other in self._others())
 
     def _send_mode(self) -> None:
         """Ask the peer to switch to the mode of this end, too."""
-        self._first[None] = PaceMessage(self.eager)
+        self._priority_messages[None] = PaceMessage(self.eager)
         self.link.wake()
 
-    def _be_eager(self) -> None:
+    def _enter_eager(self) -> None:
         """Enter eager mode, and send the updates that were put off."""
         self.eager = True
         self._lazy_s = LAZY_S
@@ -449,7 +449,7 @@ class Exchange:
         for session in list(self._active.values()):
             self._schedule_updates(session)
 
-    def _be_lazy(self) -> None:
+    def _enter_lazy(self) -> None:
         """Enter lazy mode: put off what is ready, and report the clocks to the peer.
 
         If the link is lazy already, updates wait for twice as long.
@@ -465,7 +465,7 @@ class Exchange:
     def _schedule_updates(self, session: Session) -> None:
         """Schedule the updates of a session: now or, if the link is lazy, after a delay."""
         if not self.eager:
-            session.pass_known()
+            session.skip_known()
         if not session.behind:
             session.send_s = inf
             return
@@ -509,10 +509,10 @@ class Exchange:
         Each session sends its CLOCK, its acknowledgement, and one frame of updates.
         """
         frames: list[bytes] = []
-        if self._first:
-            frames += map(codec.encode, self._first.values())
+        if self._priority_messages:
+            frames += map(codec.encode, self._priority_messages.values())
             budget -= sum(map(len, frames))
-            self._first.clear()
+            self._priority_messages.clear()
         haves = self._sends_haves(now.mono_s)
         for name, session in list(self._active.items()):
             if session.clock_due and not self.host.holds_back:
@@ -549,10 +549,10 @@ class Exchange:
         model = session.model
         clock = session.start_round(
             members=self.host.cluster_size(model),
-            whole=session.whole_due,
-            folded=self.host.folded(model) if self.link.knows(FOLDED) else None,
+            whole=session.repair_due,
+            folded=self.host.folded(model) if self.link.supports(FOLDED) else None,
         )
-        session.clock_due = session.whole_due = False
+        session.clock_due = session.repair_due = False
         session.moved_s = self.link.moved_s = now.mono_s
         if session.complete:
             self._send_held_clocks(session)

@@ -65,19 +65,19 @@ class Rates(NamedTuple):
     allowed: float  # infinite: no limit
 
 
-class Laws(NamedTuple):
+class Tuning(NamedTuple):
     """Constants of the adaptation."""
 
     under_rounds: int = 5  # rounds in a row that did fit, after which the allowance rises
-    # A step up is at least this part of the allowance. While everything fits, each step is `hurry`
-    # times as large as the one before.
+    # A step up is at least this part of the allowance. While everything fits, each step is
+    # `acceleration` times as large as the one before.
     rise: float = 0.0
-    hurry: float = 1.0
+    acceleration: float = 1.0
     free_rounds: float = inf  # rounds in a row that did fit, after which the limit is removed
 
 
-PAPER = Laws()
-DAEMON = Laws(under_rounds=3, rise=0.02, hurry=1.75, free_rounds=30)
+PAPER = Tuning()
+DAEMON = Tuning(under_rounds=3, rise=0.02, acceleration=1.75, free_rounds=30)
 
 
 def exchange(mine: Rates, theirs: Rates) -> float:
@@ -97,8 +97,10 @@ def exchange(mine: Rates, theirs: Rates) -> float:
 class Flow:
     """The two rates of one node, and the outcome of its latest rounds."""
 
-    def __init__(self, allowed: float = inf, *, wanted: float = inf, laws: Laws = DAEMON) -> None:
-        self.laws = laws
+    def __init__(
+        self, allowed: float = inf, *, wanted: float = inf, tuning: Tuning = DAEMON
+    ) -> None:
+        self.tuning = tuning
         self.wanted = wanted
         # Negative if a late exchange took allowance that was already gone.
         self.allowed = allowed
@@ -115,7 +117,7 @@ class Flow:
         """True if there is a limit at all."""
         return self.allowed < inf
 
-    def meet(self, mine: Rates, theirs: Rates, *, share: float = 1.0) -> None:
+    def exchange_rates(self, mine: Rates, theirs: Rates, *, share: float = 1.0) -> None:
         """Apply an exchange: `mine` are the rates that the peer got, `theirs` those that it sent.
 
         Both must belong to the same exchange, and both ends must use the same `share`. Nothing
@@ -131,7 +133,7 @@ class Flow:
         `used` is the rate at which the node has really written, if known: writers may exceed the
         allowance.
         """
-        laws = self.laws
+        tuning = self.tuning
         if over:
             self.quiet_rounds = 0
             self._step = 1.0
@@ -141,12 +143,12 @@ class Flow:
                 self.allowed = used * min(ALPHA, part)
             return
         self.quiet_rounds += 1
-        if self.quiet_rounds >= laws.free_rounds:
+        if self.quiet_rounds >= tuning.free_rounds:
             self.allowed = inf
-        elif self.quiet_rounds % laws.under_rounds == 0:
-            step = max(BETA_PER_S, laws.rise * self.allowed) * self._step
+        elif self.quiet_rounds % tuning.under_rounds == 0:
+            step = max(BETA_PER_S, tuning.rise * self.allowed) * self._step
             self.allowed += min(step, max(self.allowed, BETA_PER_S))  # at most double it
-            self._step *= laws.hurry
+            self._step *= tuning.acceleration
 
     def approach(self, factor: float) -> None:
         """Raise the allowance by `factor`, because it is known that this much more gets through."""
@@ -211,7 +213,7 @@ class TypeFlow(Flow):
             oldest = min(self._bottlenecks, key=lambda node: self._bottlenecks[node][1])
             del self._bottlenecks[oldest]
 
-    def turn(self, own_per_s: float, total_per_s: float, now_s: float) -> None:
+    def end_round(self, own_per_s: float, total_per_s: float, now_s: float) -> None:
         """End a round: adapt the allowance to the rates that were seen in it.
 
         `own_per_s` is what the writers here have written, `total_per_s` what all nodes have.
@@ -246,7 +248,7 @@ class FlowControl:
 
     def __init__(self) -> None:
         self.flows: dict[str, TypeFlow] = {}
-        self.came: dict[str, int] = {}  # updates that peers have sent, by data type
+        self.received: dict[str, int] = {}  # updates that peers have sent, by data type
         self.peers = 1  # number of peers with which rates are exchanged
 
     def flow(self, data_type: str) -> TypeFlow | None:
@@ -257,7 +259,7 @@ class FlowControl:
 
     def count(self, data_type: str, updates: int) -> None:
         """Count updates that a peer has sent."""
-        self.came[data_type] = self.came.get(data_type, 0) + updates
+        self.received[data_type] = self.received.get(data_type, 0) + updates
 
     @property
     def active(self) -> bool:
@@ -284,11 +286,11 @@ class FlowControl:
                 for bottleneck in report.bottlenecks:
                     flow.note(bottleneck, now_s)
 
-    def meet(self, mine: dict[str, FlowReport], theirs: dict[str, FlowReport]) -> None:
+    def exchange_rates(self, mine: dict[str, FlowReport], theirs: dict[str, FlowReport]) -> None:
         """Exchange rates with a peer, which got the reports `mine` and sent `theirs`."""
         for name in mine.keys() & theirs.keys():
             share = 1 / max(mine[name].peers, theirs[name].peers)
-            self.flows[name].meet(_rates(mine[name]), _rates(theirs[name]), share=share)
+            self.flows[name].exchange_rates(_rates(mine[name]), _rates(theirs[name]), share=share)
 
 
 def _rates(report: FlowReport) -> Rates:

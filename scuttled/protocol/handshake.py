@@ -20,7 +20,7 @@ from scuttled.replica.update import NodeId, Source
 # --- what the stream proves ---
 
 
-class Shown(NamedTuple):
+class PeerCertificate(NamedTuple):
     """A PKI certificate that the other end has shown. TLS has proven that it holds the key."""
 
     digest: bytes  # SHA-256 of the certificate, 32 bytes
@@ -37,7 +37,7 @@ class Channel(NamedTuple):
     encrypted: bool = False
     local: bool = False  # both ends are on this machine, so the network can't read it
     key: bytes = b""  # Ed25519 key of that node, 32 bytes; b"": not proven
-    certificate: Shown | None = None  # if set, a PROOF tells the node's key
+    certificate: PeerCertificate | None = None  # if set, a PROOF tells the node's key
     own_certificate: bytes = b""  # digest of the PKI certificate that this end has shown, if any
 
     def may_be(self, other: "Channel") -> bool:
@@ -155,7 +155,7 @@ def directions(mine: Hello, theirs: Hello) -> tuple[bool, bool]:
     )
 
 
-def replaced(old: Hello, new: Hello) -> tuple[Code, str]:
+def replacement_reason(old: Hello, new: Hello) -> tuple[Code, str]:
     """Return the code and message with which the older of two links of one node id is closed.
 
     A new incarnation normally means that the node was restarted, so the old link is dead. But a
@@ -225,7 +225,7 @@ def _size(clock: ClockMessage) -> tuple[int, int, list[tuple[int, Source]]]:
     return clock.members, clock.size, floor
 
 
-def prefers(new_dialled: str, old_dialled: str, *, restarted: bool, smaller: bool) -> bool:
+def replaces_link(new_dialled: str, old_dialled: str, *, restarted: bool, smaller: bool) -> bool:
     """Return whether a new link between two nodes replaces the old one.
 
     `new_dialled` and `old_dialled` are the addresses that this node dialled, or "" if the peer

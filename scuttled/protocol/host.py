@@ -45,7 +45,7 @@ class Gate:
         """Check that the key in `proof` has signed the certificate that was shown."""
         raise Refusal(Code.CERTIFICATE, "this node does not check certificates")
 
-    def let_in(
+    def handle_invitation(
         self, channel: Channel, peer: Hello, secret: bytes, now: Instant
     ) -> Iterator[Future[None]]:
         """Do what an invitation requires before the link to a peer goes on.

@@ -10,7 +10,7 @@ A write comes from one node to the other by these functions:
 
     Node.accepted -> Exchange.model_changed -> Link.wake         there is something to send
     Link.draw     -> Exchange.draw -> Session.next_delta         the stream takes more
-    Link.receive  -> Exchange.take_delta -> Session.receive_delta -> Node.delta_merged
+    Link.receive  -> Exchange.receive_delta -> Session.receive_delta -> Node.delta_merged
 
 The owner closes the stream when `ended` is set or RemoteProtocolError is raised. Everything
 received before that counts, and the next handshake finds out what is missing. Models are the
@@ -29,7 +29,7 @@ from typing import assert_never
 from scuttled.errors import RemoteProtocolError, TooManySources
 from scuttled.protocol import codec
 from scuttled.protocol.codec import Frames
-from scuttled.protocol.exchange import Carrier, Exchange
+from scuttled.protocol.exchange import Exchange, LinkState
 from scuttled.protocol.flow_control import RATES, ROUND_S, FlowControl
 from scuttled.protocol.handshake import (
     PLAIN,
@@ -108,7 +108,7 @@ class Heartbeat:
         self.measured_s: float | None = None  # when `skew_ms` was measured
         self.sent_s = now.mono_s  # when this end last sent anything
         self.pinged_s = -inf  # when the last PING was sent
-        self._is_asked = False  # it waits for its PONG
+        self._awaits_pong = False  # it waits for its PONG
         self.flow_control: FlowControl | None = None  # None: the peer does not support it
         # Whether our PINGs exchange rates, or the peer's. If both did, exchanges would cross.
         self.leads = False
@@ -116,7 +116,7 @@ class Heartbeat:
 
     def due_s(self) -> float | None:
         """Return when the next PING is due (monotonic), or None while a PONG is outstanding."""
-        if self._is_asked:
+        if self._awaits_pong:
             return None
         shares = self.flow_control is not None and self.flow_control.active
         idle_s = PING_IDLE_S if self.leads else PING_IDLE_LED_S
@@ -124,7 +124,7 @@ class Heartbeat:
 
     def ping(self, now: Instant, clocks: bytes) -> Ping:
         """Return the next PING, with a hash over all clocks."""
-        self._is_asked = True
+        self._awaits_pong = True
         self.pinged_s = now.mono_s
         self._reported = self.flow_control.reports(now.mono_s) if self.flow_control else {}
         return Ping(int(now.mono_s * 1000), now.wall_ms, clocks, self._reported)
@@ -135,11 +135,11 @@ class Heartbeat:
         self._exchange_rates(mine, ping.flows, now, meets=not self.leads)
         return Pong(ping.sent_ms, now.wall_ms, mine)
 
-    def take_pong(self, pong: Pong, now: Instant) -> bool:
+    def receive_pong(self, pong: Pong, now: Instant) -> bool:
         """Process a PONG, and update `rtt_s` and `skew_ms`. Returns False if we did not ask."""
-        if not self._is_asked or pong.sent_ms != int(self.pinged_s * 1000):
+        if not self._awaits_pong or pong.sent_ms != int(self.pinged_s * 1000):
             return False
-        self._is_asked = False
+        self._awaits_pong = False
         self.rtt_s = now.mono_s - self.pinged_s
         self._exchange_rates(self._reported, pong.flows, now, meets=self.leads)
         # The peer read its clock at some time during the round trip. A slow answer is no
@@ -160,10 +160,10 @@ class Heartbeat:
         if self.flow_control is not None:
             self.flow_control.note_reports(theirs, now.mono_s)
             if meets:
-                self.flow_control.meet(mine, theirs)
+                self.flow_control.exchange_rates(mine, theirs)
 
 
-class Link(Carrier):
+class Link(LinkState):
     """One connection to a peer, from the first HELLO to its end."""
 
     def __init__(
@@ -203,15 +203,15 @@ class Link(Carrier):
         # The node id in the HELLO that this end sent. The node may change its id later.
         self._known_as: NodeId | None = None
         # The invitation's secret with which the peer asks to join, or b"".
-        self._shown = b""
-        # What an invitation requires before the handshake goes on: see `Gate.let_in`.
+        self._peer_secret = b""
+        # What an invitation requires before the handshake goes on: see `Gate.handle_invitation`.
         self._admission: Iterator[Future[None]] | None = None
         # The change that has to be on disk first, and the HELLO that waits for it.
         self.awaits: Future[None] | None = None
-        self._held: Hello | None = None
+        self._pending_hello: Hello | None = None
         self.began = now
         self.heartbeat = Heartbeat(now)
-        self._unequal = 0  # PINGs in a row with another hash than ours
+        self._hash_mismatches = 0  # PINGs in a row with another hash than ours
         self._frames = Frames()
         self._outbox: list[Message] = []  # at most OUTBOX_MAX
         self.exchange = Exchange(host, self)
@@ -223,7 +223,7 @@ class Link(Carrier):
             else:
                 if secret:
                     self._post(Join(secret))
-                self._greet(self._hello(now))
+                self._send_hello(self._hello(now))
 
     # --- called by the I/O code ---
 
@@ -239,13 +239,13 @@ class Link(Carrier):
             return
         self.received_at = now
         self.bytes_in += len(data)
-        held = [] if self._held is None else [self._held]
-        self.awaits = self._held = None
+        held = [] if self._pending_hello is None else [self._pending_hello]
+        self.awaits = self._pending_hello = None
         for message in chain(held, self._frames.feed(data)):
             if self.ended:
                 return
             try:
-                self._take(message, now)
+                self._dispatch(message, now)
             except Refusal as refusal:
                 self.close(refusal.reason, refusal.message)
                 # Send our HELLO before the ERROR, so that the dialler can log the difference, too.
@@ -319,7 +319,7 @@ class Link(Carrier):
 
         A peer that does not know Code.FULL receives Code.LEAVING instead.
         """
-        self.close(Code.FULL if self.knows(FULL) else Code.LEAVING, message)
+        self.close(Code.FULL if self.supports(FULL) else Code.LEAVING, message)
 
     def bounds(self) -> dict[str, tuple[int, int]]:
         """Return the current and the maximum size of everything that an open link holds (I7)."""
@@ -361,65 +361,65 @@ class Link(Carrier):
 
     # --- receiving messages ---
 
-    def _take(self, message: Message, now: Instant) -> None:
+    def _dispatch(self, message: Message, now: Instant) -> None:
         """Dispatch a message.
 
         The first one after HELLO, except BYE or ERROR, shows that the dialler has chosen this link.
         """
         if self.peer is None:
-            self._take_first(message, now)
+            self._dispatch_handshake(message, now)
             return
         if not self.up and not isinstance(message, Bye | ErrorMessage):
             self._establish(now)
         match message:
             case Delta():
-                self.exchange.take_delta(message, now)
+                self.exchange.receive_delta(message, now)
             case Reset():
-                self.exchange.take_reset(message, now)
+                self.exchange.receive_reset(message, now)
             case Ask() | Tell() | Query() | Response():
                 self.host.receive_message(self, message, now)
             case Have():
-                self.exchange.take_have(message, now)
+                self.exchange.receive_have(message, now)
             case PaceMessage(eager):
-                self.exchange.take_pace(eager)
+                self.exchange.receive_pace(eager)
             case ClockMessage():
-                self.exchange.take_clock(message)
+                self.exchange.receive_clock(message)
             case Ping():
-                self._take_ping(message, now)
+                self._receive_ping(message, now)
             case Pong():
-                if self.heartbeat.take_pong(message, now):
+                if self.heartbeat.receive_pong(message, now):
                     self.exchange.delivered(self.heartbeat.pinged_s, self.heartbeat.rtt_s or 0.0)
             case ErrorMessage(_, text, model) if model:
-                self.exchange.take_refusal(model, text)
+                self.exchange.receive_refusal(model, text)
             case Bye(code, text) | ErrorMessage(code, text):
-                self._over(code, text)
+                self._end_by_peer(code, text)
             case Hello() | Join() | Proof():
                 raise RemoteProtocolError(f"{type(message).__name__} after HELLO")
             case _:
                 assert_never(message)
 
-    def _take_first(self, message: Message, now: Instant) -> None:
+    def _dispatch_handshake(self, message: Message, now: Instant) -> None:
         """Process a message that arrives before a HELLO was accepted. May raise Refusal."""
         match message:
             case Bye(code, text) | ErrorMessage(code, text):
                 if code == Code.SKEW:
                     self.host.note_clock(self.dialled, now)
-                self._over(code, text)
-            case _ if self._held is not None:  # the peer has to wait for our HELLO
+                self._end_by_peer(code, text)
+            case _ if self._pending_hello is not None:  # the peer has to wait for our HELLO
                 raise RemoteProtocolError(f"{type(message).__name__} before the answer to HELLO")
             case Join(secret) if not self.dialled:
-                self._shown = secret
+                self._peer_secret = secret
             case Proof(key) if self.channel.certificate is not None:
                 self.host.gate.check_proof(self.channel, message)
                 self.channel = self.channel._replace(key=key)
             case Hello():
-                self._meet(message, now)
+                self._accept_hello(message, now)
             case _:
                 raise RemoteProtocolError(f"{type(message).__name__} before HELLO")
 
     # --- handshake ---
 
-    def _meet(self, peer: Hello, now: Instant) -> None:
+    def _accept_hello(self, peer: Hello, now: Instant) -> None:
         """Accept the peer's HELLO, or raise Refusal."""
         host = self.host
         mine = self._hello(now)
@@ -428,7 +428,7 @@ class Link(Carrier):
             # view of the time, nor make us change our id.
             check_proven(self.channel, peer)
             host.gate.check_identity(self.channel, peer)
-            if not self._shown:
+            if not self._peer_secret:
                 host.gate.check_channel(self.channel, peer.name)
                 if not self.channel.local:
                     host.note_clock(peer, now)
@@ -437,26 +437,28 @@ class Link(Carrier):
                 self._check_peer(peer)
             is_probe = self.probe or PROBE in peer.features
             self._admission = iter(())
-            if self._shown or not is_probe:
-                self._admission = host.gate.let_in(self.channel, peer, self._shown, now)
+            if self._peer_secret or not is_probe:
+                self._admission = host.gate.handle_invitation(
+                    self.channel, peer, self._peer_secret, now
+                )
         for saving in self._admission:
             if not saving.done():  # `receive` takes the HELLO again once it is
                 self.awaits = saving
-                self._held = peer
+                self._pending_hello = peer
                 return
         self.peer = peer
         self.sends, self.receives = directions(mine, peer)
         self._frames.trust()
         host.on_connected(self, now)
-        self.trial = self.trial or self.knows(TRIAL)
-        if self.probe or self.knows(PROBE):
+        self.trial = self.trial or self.supports(TRIAL)
+        if self.probe or self.supports(PROBE):
             self.close(Code.PROBED, "this was a probe of the address")
             if not self.dialled:
                 self._outbox[:0] = [*self._proof(), mine]
         elif self.dialled:
             self._establish(now)
         else:
-            self._greet(mine)
+            self._send_hello(mine)
 
     def _hello(self, now: Instant, *features: str) -> Hello:
         """Return the node's HELLO, with `features` and what this end knows of the stream."""
@@ -467,7 +469,7 @@ class Link(Carrier):
             dialled=self.ends.dialled,
         )
 
-    def _greet(self, mine: Hello) -> None:
+    def _send_hello(self, mine: Hello) -> None:
         """Send our HELLO, preceded by a PROOF if this end has shown a certificate."""
         self._known_as = mine.node_id
         for proof in self._proof():
@@ -488,12 +490,12 @@ class Link(Carrier):
         self.host.establish(self, now)
         self.up = True
         self.heartbeat.leads = bool(self.dialled)
-        if self.knows(RATES):
+        if self.supports(RATES):
             self.heartbeat.flow_control = self.host.flow_control
         self.exchange.begin(self.host.models_to_share(), lazy=self.trial)
         self._ping(now)
 
-    def _over(self, code: int, message: str) -> None:
+    def _end_by_peer(self, code: int, message: str) -> None:
         """End the link because the peer said so."""
         # TWIN is about the id in our HELLO, and the node may have another one by now.
         if code == Code.TWIN and self._known_as is not None:
@@ -513,15 +515,15 @@ class Link(Carrier):
         """Return a hash over all clocks, or b"" if an update has moved recently."""
         return self.exchange.hash_clocks() if now.mono_s >= self.moved_s + PING_IDLE_S else b""
 
-    def _take_ping(self, ping: Ping, now: Instant) -> None:
+    def _receive_ping(self, ping: Ping, now: Instant) -> None:
         """Answer a PING. Restart all sessions if its clock hash shows that the ends differ."""
         # Only the latest PING needs an answer.
         self._outbox = [message for message in self._outbox if not isinstance(message, Pong)]
         self._post(self.heartbeat.answer(ping, now))
         ours = self._hash_if_idle(now) if ping.clocks else b""
-        self._unequal = self._unequal + 1 if ours and ours != ping.clocks else 0
-        if self._unequal >= UNEQUAL_MAX:
-            self._unequal = 0
+        self._hash_mismatches = self._hash_mismatches + 1 if ours and ours != ping.clocks else 0
+        if self._hash_mismatches >= UNEQUAL_MAX:
+            self._hash_mismatches = 0
             self.exchange.restart_all()
 
 

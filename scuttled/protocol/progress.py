@@ -46,11 +46,11 @@ class Flight:
         self._unread_bytes = 0
         self.arrived = 0  # number of updates that the peer has acknowledged
         # Since when every draw has left something for the next one; infinite if the last did not.
-        self.left_s = inf
+        self.backlog_since_s = inf
 
     def clear(self) -> None:
         """Forget everything in flight, because the session restarts."""
-        self.left_s = inf
+        self.backlog_since_s = inf
         self._frames.clear()
         self._read = self._unread_bytes = 0
 
@@ -111,9 +111,9 @@ class Flight:
         """Return when the oldest unread frame will have been in flight for too long (monotonic)."""
         return self._frames[self._read].sent_s + self.stall_s if self.in_flight else inf
 
-    def drew(self, now_s: float, *, left: bool) -> None:
+    def note_draw(self, now_s: float, *, left: bool) -> None:
         """Note whether the last draw had to leave updates for the next one."""
-        self.left_s = min(self.left_s, now_s) if left else inf
+        self.backlog_since_s = min(self.backlog_since_s, now_s) if left else inf
 
     def acked(self, cursor: int) -> int:
         """Return the position below which the peer has everything, given the session's `cursor`."""

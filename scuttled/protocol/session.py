@@ -111,7 +111,7 @@ class Session:
         self._their_round = 0
         # Next position to read. The peer has, or was sent, every entry below it. It is below the
         # beginning of the log only if our state was replaced since.
-        self.cursor = model.log.born
+        self.cursor = model.log.origin
         # The clock of the peer, raised by our commits. Updates that it covers are not sent.
         self.theirs: dict[Source, Stamp] = {}
         # The clock that the peer itself reported on this link, by CLOCK, commit or HAVE.
@@ -123,7 +123,7 @@ class Session:
         # Revision of our clock up to which the peer knows every entry.
         self._committed = 0
         # True if the peer asked for everything, whatever its clock covers (repair).
-        self._whole = False
+        self._is_repair = False
         self.flight = Flight()
 
         # --- Receiving half.
@@ -138,7 +138,7 @@ class Session:
         # not empty, no commit is applied.
         self.refused: dict[Source, Stamp] = {}
         # Why updates were not verified; empty if all that was refused is of the future.
-        self.doubts: set[str] = set()
+        self.unverified_reasons: set[str] = set()
         # The part of the peer's state that has arrived so far, while RECEIVING_SNAPSHOT.
         self.staging: Scuttlebutt | None = None
         # When a CLOCK was last scheduled or sent, or the latest update arrived (monotonic).
@@ -149,8 +149,8 @@ class Session:
 
         # --- Schedule, which `exchange` keeps.
 
-        # A CLOCK has to be sent. With `whole_due`, both ends then send all they hold (repair).
-        self.clock_due = self.whole_due = False
+        # A CLOCK has to be sent. With `repair_due`, both ends then send all they hold (repair).
+        self.clock_due = self.repair_due = False
         # The session on another link that catches this node up. Our CLOCK waits for it.
         self.held_for: Session | None = None
         # When updates go out: -inf at once, inf if there are none or the time is not known yet.
@@ -181,7 +181,7 @@ class Session:
             whole = self.their_clock.whole
         self.round += 1
         self.refused.clear()
-        self.doubts.clear()
+        self.unverified_reasons.clear()
         self.receipts.clear()
         model = self.model
         # A peer that receives no updates from us must not take over our state, either.
@@ -209,11 +209,11 @@ class Session:
             self.our_clock = None
         self.their_clock = message
         self._their_round = message.round
-        self._whole = message.whole
+        self._is_repair = message.whole
         times = {} if message.whole else message.times
         self.theirs = {source: stamp(time) for source, time in times.items()}
         self.confirmed = dict(message.times)
-        self.cursor = self.model.log.born
+        self.cursor = self.model.log.origin
         self._committed = 0
         self._skips = []
         self.flight.clear()
@@ -232,7 +232,9 @@ class Session:
         match resetting_end(self.our_clock, self.their_clock):
             case None:
                 self.state = State.STREAMING
-                self.complete = not (self.their_clock.times if self._whole else self.lacks_some())
+                self.complete = not (
+                    self.their_clock.times if self._is_repair else self.lacks_some()
+                )
             case "i":
                 self.state = State.RECEIVING_SNAPSHOT
                 self.staging = self.model.blank()
@@ -242,7 +244,7 @@ class Session:
                 self.theirs = {}
                 self._skips = []
 
-    def void(self) -> None:
+    def invalidate(self) -> None:
         """Ignore all messages in flight until the next CLOCK, because our state was replaced.
 
         DELTAs are dropped whole, entries included: the peer may not know yet which deletions the
@@ -250,7 +252,7 @@ class Session:
         starting from our new clock.
         """
         self._void_rounds = self.round
-        self.cursor = self.model.log.born
+        self.cursor = self.model.log.origin
         self.state = State.WAITING
         self.staging = None
 
@@ -275,7 +277,7 @@ class Session:
     @property
     def sends_all(self) -> bool:
         """True while the peer waits for our whole state, for a RESET or a repair."""
-        return self.state is State.SENDING_SNAPSHOT or self._whole
+        return self.state is State.SENDING_SNAPSHOT or self._is_repair
 
     @property
     def rejoining(self) -> bool:
@@ -315,7 +317,7 @@ class Session:
         if self.cursor < stop and size:
             size += self._take_newest(runs, stop, bytes_max // 2)
             size += self._take(runs, stop, bytes_max - size)
-        self.flight.drew(now.mono_s, left=self.cursor < stop)
+        self.flight.note_draw(now.mono_s, left=self.cursor < stop)
         if runs:
             updates = sum(map(len, runs.values())) if self.open else 0
             self.flight.add(start, self.cursor, size, now.mono_s, updates)
@@ -331,7 +333,7 @@ class Session:
             return Reset(model.name, self._their_round, [*runs.items()], self.cursor, end)
         commit = None
         if is_at_end:
-            self._whole = False
+            self._is_repair = False
             if size <= bytes_max:  # one frame can't hold a huge record and a long commit
                 commit = self._next_commit()
         if not runs and not commit:
@@ -340,7 +342,7 @@ class Session:
         hurry = bool(runs) and start < model.urgent_to
         return Delta(model.name, self._their_round, [*runs.items()], self.cursor, commit, hurry)
 
-    def pass_known(self) -> None:
+    def skip_known(self) -> None:
         """Move the cursor past entries that the peer reports to have. Nothing is sent.
 
         Used on lazy links, where the peer gets most updates from elsewhere.
@@ -371,7 +373,7 @@ class Session:
             if self.cursor < log.tail.first:
                 # A full segment that the peer's clock covers costs one comparison; its entries are
                 # not read.
-                self.cursor = log.step_over(self.cursor, limit, theirs)
+                self.cursor = log.skip_known(self.cursor, limit, theirs)
             piece = log.piece(self.cursor, limit)
             looked += len(piece.records) + 1  # an empty piece is work, too
             for position, record, source in zip(
@@ -470,7 +472,7 @@ class Session:
 
     def receive_have(self, message: Have) -> None:
         """Note what the peer has on disk, so that it is not sent and the window moves on."""
-        self._learn_all(message.times)
+        self._merge_peer_clock(message.times)
         if message.round == self._their_round:
             self.flight.acknowledged(message.cursor)
 
@@ -485,7 +487,7 @@ class Session:
                     self.theirs.pop(source, None)
                     self.confirmed.pop(source, None)
 
-    def _learn_all(self, times: dict[Source, int]) -> None:
+    def _merge_peer_clock(self, times: dict[Source, int]) -> None:
         """Merge `times`, which the peer reported as covered, into what is known of it.
 
         Raises TooManySources if the peer has reported more than SOURCES_MAX sources.
@@ -522,7 +524,7 @@ class Session:
         if received.future:
             self._note_refused(received)
         if delta.commit is not None:
-            self._learn_all(delta.commit)
+            self._merge_peer_clock(delta.commit)
         # A round with refused updates is not acknowledged, so that they are sent again.
         if delta.round == self.round and not self.refused:
             if delta.runs:
@@ -580,13 +582,13 @@ class Session:
         check_sources(len(self.refused.keys() | received.future.keys()), self.model.name)
         for source, first in received.future.items():
             self.refused[source] = min(first, self.refused.get(source, first))
-        self.doubts.update(received.doubted)
+        self.unverified_reasons.update(received.doubted)
 
     @property
     def why_refused(self) -> str:
         """Why updates of the peer are refused, as text that follows "updates are"; or ""."""
-        if self.doubts:
-            return f"not verified: {', '.join(sorted(self.doubts))}"
+        if self.unverified_reasons:
+            return f"not verified: {', '.join(sorted(self.unverified_reasons))}"
         return "stamped too far in the future" if self.refused else ""
 
     def retry_ms(self) -> int | None:

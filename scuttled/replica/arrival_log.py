@@ -30,7 +30,7 @@ from scuttled.replica.storage_cursor import Marks, Saved, StorageCursor
 from scuttled.replica.update import STAMP_BYTES, Source, Stamp, stamp
 
 SEGMENT_ENTRIES = 4096
-TOPS_SOURCES_MAX = 16  # with more sources, the table of newest stamps costs more than it saves
+STAMPS_MAX = 16  # with more sources, the table of newest stamps costs more than it saves
 
 
 class Entry(NamedTuple):
@@ -49,7 +49,7 @@ class LogSlice(NamedTuple):
     next: int  # the cursor of a reader that has read this piece
 
 
-class SegmentPrint(NamedTuple):
+class SegmentHashes(NamedTuple):
     """The hashes of the entries in a full segment (see `fingerprint`)."""
 
     live: int  # `Segment.live` when the hashes were computed
@@ -60,7 +60,9 @@ class SegmentPrint(NamedTuple):
 class Segment:
     """The entries at positions from `first` up to, but not including, `end`."""
 
-    __slots__ = ("end", "first", "live", "positions", "printed", "records", "sources", "tops")
+    __slots__ = (
+        "end", "first", "hashes", "live", "newest_stamps", "positions", "records", "sources",
+    )  # fmt: skip
 
     def __init__(self, first: int) -> None:
         self.first = first
@@ -71,9 +73,9 @@ class Segment:
         self.positions: list[int] | None = None
         self.live = 0  # the number of entries that are not holes
         # Result of `newest`, computed when the segment is full. Empty if it has too many sources.
-        self.tops: dict[Source, Stamp] = {}
+        self.newest_stamps: dict[Source, Stamp] = {}
         # The hashes of the entries. They are valid while their `live` equals that of the segment.
-        self.printed: SegmentPrint | None = None
+        self.hashes: SegmentHashes | None = None
 
     def index(self, position: int) -> int:
         """Return the index of `position` in the lists, or of the first entry after it."""
@@ -83,10 +85,10 @@ class Segment:
 
     def squeeze(self) -> None:
         """Remove the holes. Entries keep their positions."""
-        spots = range(self.first, self.end) if self.positions is None else self.positions
+        positions = range(self.first, self.end) if self.positions is None else self.positions
         kept = [
             (at, record, source)
-            for at, record, source in zip(spots, self.records, self.sources, strict=True)
+            for at, record, source in zip(positions, self.records, self.sources, strict=True)
             if record is not None
         ]
         self.positions = [at for at, _, _ in kept]
@@ -102,8 +104,8 @@ class Segment:
         self.sources += other.sources
         self.live += other.live
         self.end = other.end
-        self.tops = self.newest()
-        self.printed = None
+        self.newest_stamps = self.newest()
+        self.hashes = None
 
     def known_to(self, peer: Mapping[Source, Stamp]) -> bool:
         """Return True if a peer whose clock is `peer` has all entries of this full segment.
@@ -111,27 +113,27 @@ class Segment:
         May also return False for such a peer: if the segment has too many sources, or if its newest
         entries have become holes.
         """
-        if not self.tops:
+        if not self.newest_stamps:
             return self.live == 0
-        return all(peer.get(source, b"") >= top for source, top in self.tops.items())
+        return all(peer.get(source, b"") >= top for source, top in self.newest_stamps.items())
 
     def newest(self) -> dict[Source, Stamp]:
-        """Return the newest stamp of each source, or {} if there are more than TOPS_SOURCES_MAX.
+        """Return the newest stamp of each source, or {} if there are more than STAMPS_MAX.
 
         Called when a segment becomes full. If it were called when the first peer connects, that
         peer would wait until the whole log is scanned.
         """
         named = set(self.sources)
-        if len(named) > TOPS_SOURCES_MAX:
+        if len(named) > STAMPS_MAX:
             return {}
         if len(named) == 1:  # the usual case, in which max() does all the work in C
-            newest = max(filter(None, self.records), default=None)
-            return {source: Stamp(newest[:STAMP_BYTES]) for source in named if newest}
-        tops: dict[Source, bytes] = {}
+            top = max(filter(None, self.records), default=None)
+            return {source: Stamp(top[:STAMP_BYTES]) for source in named if top}
+        newest: dict[Source, bytes] = {}
         for record, source in zip(self.records, self.sources, strict=True):
-            if record is not None and record > tops.get(source, b""):
-                tops[source] = record
-        return {source: Stamp(record[:STAMP_BYTES]) for source, record in tops.items()}
+            if record is not None and record > newest.get(source, b""):
+                newest[source] = record
+        return {source: Stamp(record[:STAMP_BYTES]) for source, record in newest.items()}
 
 
 class ArrivalLog:
@@ -142,7 +144,7 @@ class ArrivalLog:
 
     def __init__(self, first: int = 0) -> None:
         # The position at which this log began: 0, or the end of the gap that a RESET leaves.
-        self.born = first
+        self.origin = first
         # The next position to be assigned.
         self.end = first
         # The number of entries that are not holes.
@@ -228,15 +230,15 @@ class ArrivalLog:
         """Turn all entries of a lower rank into holes, six times as fast as one by one."""
         storage = self.storage
         for segment in tuple(self.segments):
-            spots = segment.positions or range(segment.first, segment.end)
+            positions = segment.positions or range(segment.first, segment.end)
             records = segment.records
             for at, (record, source) in enumerate(zip(records, segment.sources, strict=True)):
                 if record is not None and (record[:STAMP_BYTES], source) < rank:
                     records[at] = None
                     segment.live -= 1
                     self.live -= 1
-                    if storage.stored and spots[at] < storage.taken:
-                        storage.freed.append(spots[at])
+                    if storage.stored and positions[at] < storage.taken:
+                        storage.freed.append(positions[at])
                     if self.removed is not None:
                         self.removed.append((record, source))
             if segment is not self.tail and segment.live * 4 < len(records):
@@ -268,7 +270,7 @@ class ArrivalLog:
         """
         peer = {source: stamp(time) for source, time in times}
         cursor = 0
-        while (cursor := self.step_over(cursor, self.end, peer)) < self.end:
+        while (cursor := self.skip_known(cursor, self.end, peer)) < self.end:
             start = cursor
             cursor = self.piece(start, self.end).next
             for position, record, source in self.entries(start, cursor):
@@ -303,16 +305,16 @@ class ArrivalLog:
         start = max(cursor, segment.first)
         upto = max(start, after)
         if segment.positions is None:
-            spots: list[int] | range = range(start, upto)
+            positions: list[int] | range = range(start, upto)
             start -= segment.first
             upto -= segment.first
         else:
             start = segment.index(start)
             upto = segment.index(upto)
-            spots = segment.positions[start:upto]
-        return LogSlice(segment.records[start:upto], segment.sources[start:upto], spots, after)
+            positions = segment.positions[start:upto]
+        return LogSlice(segment.records[start:upto], segment.sources[start:upto], positions, after)
 
-    def step_over(self, cursor: int, stop: int, peer: Mapping[Source, Stamp]) -> int:
+    def skip_known(self, cursor: int, stop: int, peer: Mapping[Source, Stamp]) -> int:
         """Return `cursor`, moved past the segments that `peer`, a peer's clock, covers."""
         at = max(bisect_right(self._firsts, cursor) - 1, 0)
         while cursor < stop and at < len(self.segments) - 1:
@@ -406,7 +408,7 @@ class ArrivalLog:
 
     def _open_tail(self) -> None:
         """Start a new tail at `end`."""
-        self.tail.tops = self.tail.newest()
+        self.tail.newest_stamps = self.tail.newest()
         self.tail = Segment(self.end)
         self.segments.append(self.tail)
         self._firsts.append(self.end)

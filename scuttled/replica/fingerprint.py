@@ -14,7 +14,7 @@ from collections.abc import Generator
 from hashlib import blake2b
 from zlib import crc32
 
-from scuttled.replica.arrival_log import Segment, SegmentPrint
+from scuttled.replica.arrival_log import Segment, SegmentHashes
 from scuttled.replica.change import DELETED, EXPIRES, KIND_AT, KIND_BITS, OWN, parse, slot_of
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import Source
@@ -40,13 +40,13 @@ def fingerprint(model: Slots, at_ms: int) -> Generator[None, None, Sums]:
     """Return the sums of a model, without keys that expire up to `at_ms`."""
     while (touched := _touched(model))[TOUCHED_MAX:]:
         for segment in touched:
-            segment.printed = _hash(segment)
+            segment.hashes = _hash(segment)
             yield
     for segment in touched:
-        segment.printed = _hash(segment)
+        segment.hashes = _hash(segment)
     totals = [0] * BUCKETS
     for segment in model.log.segments:
-        made = segment.printed if segment is not model.log.tail else _hash(segment)
+        made = segment.hashes if segment is not model.log.tail else _hash(segment)
         assert made is not None
         for bucket, total in made.sums.items():
             totals[bucket] += total
@@ -81,11 +81,11 @@ def _touched(model: Slots) -> list[Segment]:
     return [
         segment
         for segment in model.log.segments[:-1]
-        if segment.printed is None or segment.printed.live != segment.live
+        if segment.hashes is None or segment.hashes.live != segment.live
     ]
 
 
-def _hash(segment: Segment) -> SegmentPrint:
+def _hash(segment: Segment) -> SegmentHashes:
     """Compute the hashes of one segment."""
     sums: dict[int, int] = {}
     expiring: list[tuple[int, int, int]] = []
@@ -98,4 +98,4 @@ def _hash(segment: Segment) -> SegmentPrint:
             expiring.append((parse(record, source).expires_ms, bucket, value))
         else:
             sums[bucket] = sums.get(bucket, 0) + value
-    return SegmentPrint(segment.live, sums, expiring)
+    return SegmentHashes(segment.live, sums, expiring)

@@ -19,7 +19,7 @@ from scuttled.replica.update import (
 )
 
 LIFE_MAX = 2**32 - 1
-FLOOR_MS = 2000  # smaller steps of the wall clock are not noticed (see `Timekeeping.look`)
+FLOOR_MS = 2000  # smaller steps of the wall clock are not noticed (see node/timekeeping)
 
 
 class Hlc:

@@ -25,7 +25,7 @@ KEYS_MAX = 1000  # keys that a report names; the others are counted
 KEYS_BYTES_MAX = 64 << 10  # their total size, so that all reports fit into one reply of `status`
 NAMED_MAX = 10  # keys that a line of the log names
 # Updates stamped up to here are fallbacks: see node/clock_repair.
-BOTTOM_MAX = 86_400_000 * TICKS_PER_MS
+FALLBACK_STAMP_MAX = 86_400_000 * TICKS_PER_MS
 
 
 class Rejoin(StrEnum):
@@ -108,9 +108,9 @@ def rejoin(
             continue
         if 0 < slot.expires_ms <= report.at_ms:
             continue
-        own = node_of(slot.source) == author.node_id and slot.timestamp > BOTTOM_MAX
+        own = node_of(slot.source) == author.node_id and slot.timestamp > FALLBACK_STAMP_MAX
         # If the model's clock was given up (see node/clock_repair), any update may exist only here.
-        own |= unclaimed and slot.timestamp > BOTTOM_MAX
+        own |= unclaimed and slot.timestamp > FALLBACK_STAMP_MAX
         # A CLEAR is never written again: with a new timestamp it would void all later writes of
         # others.
         wanted = mode is Rejoin.ALL or (mode is Rejoin.OWN and own)

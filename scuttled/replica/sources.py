@@ -54,14 +54,14 @@ class SourceLimits:
     @property
     def has_room(self) -> bool:
         """True if the author may write: it is a source already, or there is room for one (I7)."""
-        return self.clock[self.author.source] > 0 or len(self.clock) < self._most()
+        return self.clock[self.author.source] > 0 or len(self.clock) < self._limit()
 
-    def _most(self) -> int:
+    def _limit(self) -> int:
         return GUEST_SOURCES_MAX if self.author.is_guest else SOURCES_MAX
 
     def check_source_limit(self, *, bridged: bool = False) -> None:
         """Raise Refused if there is no room for the author, or for another bridged client."""
-        most = BRIDGED_SOURCES_MAX if bridged else self._most()
+        most = BRIDGED_SOURCES_MAX if bridged else self._limit()
         if len(self.clock) >= most:
             move = f"scuttled -m {quote(self.name)} export F && scuttled -m OTHER import F"
             raise Refused(

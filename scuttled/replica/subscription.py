@@ -35,14 +35,14 @@ class Follower:
         # source. Later updates of the source wait behind them.
         self._held: dict[Source, list[_Entry]] = {}
         # Revision of the clock and durable position when the first of each source was examined.
-        self._looked = (-1, -1)
+        self._scanned = (-1, -1)
 
     def has_news(self) -> bool:
         """Return True if `next_slot` may return something. Cheap."""
         log = self.model.log
         if self._cursor < log.end or self._waiting:
             return True
-        return bool(self._held) and self._looked != (self.model.clock.revision, log.durable)
+        return bool(self._held) and self._scanned != (self.model.clock.revision, log.durable)
 
     def next_slot(self) -> Slot | None:
         """Return the next update that is not superseded, which may be a deletion, or None.
@@ -75,8 +75,8 @@ class Follower:
         the clock moves.
         """
         looked = (self.model.clock.revision, self.model.log.durable)
-        if looked != self._looked:
-            self._looked = looked
+        if looked != self._scanned:
+            self._scanned = looked
             sources = [source for source, held in self._held.items() if self._is_final(held[0])]
             for entry in chain.from_iterable(map(self._held.pop, sources)):
                 heappush(self._waiting, entry)
@@ -84,7 +84,7 @@ class Follower:
     def _gather(self) -> bool:
         """Read new entries of the log. Returns False if there are more than fit into one call."""
         log = self.model.log
-        if self._cursor < log.born:  # after a RESET, only `given` says what was returned
+        if self._cursor < log.origin:  # after a RESET, only `given` says what was returned
             self._waiting.clear()
             self._held.clear()
         self._cursor = max(self._cursor, log.first)

@@ -95,7 +95,7 @@ def output_of(argv: Sequence[str], within_s: float) -> bytes | None:
     return None if child.returncode else output
 
 
-def own_command() -> list[str]:
+def scuttled_command() -> list[str]:
     """Return the command that starts scuttled, without arguments.
 
     The option -P keeps Python from importing modules from the working directory, where a user may

@@ -19,7 +19,7 @@ class Histogram:
         self.counts = [0] * (len(BOUNDS_S) + 1)
         self.sum_s = 0.0
 
-    def note(self, took_s: float, count: int = 1) -> None:
+    def record(self, took_s: float, count: int = 1) -> None:
         """Record `count` operations that took `took_s` seconds each."""
         self.counts[bisect_left(BOUNDS_S, took_s)] += count
         self.sum_s += max(took_s, 0.0) * count

@@ -22,7 +22,7 @@ def read_proc(path: Path) -> str:
         return ""
 
 
-def account(uid: int) -> str:
+def user_name(uid: int) -> str:
     """Return the name of the account `uid`, or the number as text if it has no name."""
     try:
         return pwd.getpwuid(uid).pw_name
@@ -52,7 +52,7 @@ _IF_INET6 = Path("/proc/self/net/if_inet6")
 _TEMPORARY, _DEPRECATED, _TENTATIVE, _FAILED = 0x01, 0x20, 0x40, 0x08
 
 
-def own_addresses() -> list[str]:
+def local_addresses() -> list[str]:
     """Return the addresses at which other machines may reach this one, best first.
 
     IPv4 comes before IPv6, and permanent addresses come before temporary ones. Loopback and

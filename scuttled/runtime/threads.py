@@ -54,7 +54,9 @@ async def in_thread(work: Callable[[], T], *, limiter: trio.CapacityLimiter | No
         raise NoThread from error
 
 
-async def beside(work: Callable[[], T], *, limiter: trio.CapacityLimiter | None = None) -> T:
+async def in_thread_or_inline(
+    work: Callable[[], T], *, limiter: trio.CapacityLimiter | None = None
+) -> T:
     """Do the same. If there is no thread to be had, block the event loop with the work."""
     try:
         return await in_thread(work, limiter=limiter)
@@ -62,19 +64,19 @@ async def beside(work: Callable[[], T], *, limiter: trio.CapacityLimiter | None 
         return work()
 
 
-async def ending(future: Future[Any]) -> None:
+async def wait_for_future(future: Future[Any]) -> None:
     """Wait until a future has a result, which is set in this event loop."""
     ended = trio.Event()
     future.add_done_callback(lambda _: ended.set())
     await ended.wait()
 
 
-async def end_of(step: Step) -> None:
+async def wait_for_step(step: Step) -> None:
     """Wait until the next step may begin."""
     if step is None:
         await trio.lowlevel.checkpoint()
     elif isinstance(step, Future):
-        await ending(step)
+        await wait_for_future(step)
     else:
         await step()
 
@@ -87,7 +89,7 @@ async def finish(steps: Steps[T]) -> T:
         except StopIteration as done:
             result: T = done.value
             return result
-        await end_of(step)
+        await wait_for_step(step)
 
 
 class Worker:
@@ -111,7 +113,7 @@ class Worker:
         try:
             self._thread.start()
             self._has_thread = True
-        except RuntimeError:  # see `beside`
+        except RuntimeError:  # see `in_thread_or_inline`
             self._has_thread = False
 
     def _run(self) -> None:

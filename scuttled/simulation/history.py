@@ -13,7 +13,7 @@ from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import Source, Update, source_text, timestamp_of
 from scuttled.trust.invitations import Invitation, read_line
-from scuttled.trust.trust import KEYS, Statement, Trust, read_statement, short
+from scuttled.trust.trust import KEYS, Statement, Trust, read_statement, short_key
 
 
 class Violation(AssertionError):
@@ -303,7 +303,9 @@ class KeyHistory:
         if self.state_may_roll_back:
             was_requested = was_requested or statement.kind != "expel"
         if not was_requested:
-            message = f"{short(statement.signer)} signed {statement.kind} {short(statement.key)}"
+            message = (
+                f"{short_key(statement.signer)} signed {statement.kind} {short_key(statement.key)}"
+            )
             raise Violation(f"{message} without a request")
 
     def check_uses(self, inviter: bytes, admitted: set[bytes]) -> None:
@@ -326,7 +328,7 @@ class KeyHistory:
         for invitation in self.invitations:
             issuer = invitation.parsed.key
             if invitation.parsed.secret in data and issuer != key and not self.state_may_roll_back:
-                raise Violation(f"{receiver} received a secret of {short(issuer)}")
+                raise Violation(f"{receiver} received a secret of {short_key(issuer)}")
 
 
 def members_by(own_key: bytes, statements: dict[str, Statement]) -> set[bytes]:
@@ -369,7 +371,7 @@ class TrustChecker:
                 allowed = 0 if key in self._expelled else link.updates_in
                 if link.updates_in > self._updates_at_expulsion.setdefault(link, allowed):
                     raise Violation(
-                        f"{self.name} accepts updates of {short(key)}, which is expelled"
+                        f"{self.name} accepts updates of {short_key(key)}, which is expelled"
                     )
 
     def check(self) -> None:
@@ -387,18 +389,18 @@ class TrustChecker:
             raise Violation(f"the members of {self.name} do not match its statements")
         if readmitted := self._expelled & trust.members:
             raise Violation(
-                f"{short(min(readmitted))} was expelled, but is a member for {self.name}"
+                f"{short_key(min(readmitted))} was expelled, but is a member for {self.name}"
             )
         rows = self._statements.values()
         stated = {row.key for row in rows if (row.kind, row.signer) == ("expel", self._own_key)}
         lost = self.key_history.expelled.get(self._own_key, set()) - stated
         if lost and not self.key_history.state_may_roll_back:
-            raise Violation(f"{self.name} expelled {short(min(lost))}, but lost the statement")
+            raise Violation(f"{self.name} expelled {short_key(min(lost))}, but lost the statement")
         self._expelled |= {key for key in trust.known if trust.is_expelled(key)}
         for link in self.node.links.values():
             key = link.channel.key
             if link.ended is None and trust.is_expelled(key):
-                raise Violation(f"{self.name} is linked with {short(key)}, which is expelled")
+                raise Violation(f"{self.name} is linked with {short_key(key)}, which is expelled")
 
     def _check_statements(self) -> None:
         """Check that no statement was lost, and that the new ones were asked for."""

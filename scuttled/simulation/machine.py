@@ -182,13 +182,13 @@ class VirtualEnvironment(Environment):
     def worker(self, wake: Callable[[], None]) -> Worker:
         return VirtualWorker(wake)
 
-    def descriptors(self, wanted: int) -> int:
+    def raise_descriptor_limit(self, wanted: int) -> int:
         return wanted
 
     def count_descriptors(self) -> tuple[int, int]:
         return 0, 0
 
-    def settled(self) -> None:
+    def tune_for_serving(self) -> None:
         """Leave the garbage collector alone: it belongs to the whole run."""
 
     @property
@@ -431,7 +431,7 @@ class _MachineEnvironment(VirtualEnvironment):
         longest_s = STALL_S if self.rng.random() < 0.02 else self.machine.disk_delay_s
         return self.rng.uniform(0, longest_s)
 
-    async def beside(
+    async def run_blocking(
         self, work: Callable[..., T], *args: object, limiter: trio.CapacityLimiter | None = None
     ) -> T:
         await trio.sleep(self.rng.uniform(0, self.machine.disk_delay_s))
@@ -439,7 +439,7 @@ class _MachineEnvironment(VirtualEnvironment):
         await trio.sleep(self.rng.uniform(0, self.machine.disk_delay_s / 10))
         return result
 
-    def settled(self) -> None:
+    def tune_for_serving(self) -> None:
         self.machine.on_started()
 
     @property

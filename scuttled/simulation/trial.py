@@ -436,7 +436,7 @@ class Trial:
 
         This holds if the links form a tree and no connection breaks.
         """
-        links = [link for machine in self.machines for link in machine.gossip.counted()]
+        links = [link for machine in self.machines for link in machine.gossip.traffic_counters()]
         received = sum(link.updates_in for link in links)
         written = self.world.history.count
         if received > written * (len(self.machines) - 1):

@@ -37,7 +37,7 @@ Meta = dict[str, object]
 Progress = Callable[[int, int], None]
 
 
-class _Held(NamedTuple):
+class _StoredModel(NamedTuple):
     """What is known about a model on disk."""
 
     number: int
@@ -54,7 +54,7 @@ class Database:
         # The journal of what a transaction saves is deleted next, so it has to be on disk.
         self._level = "off" if sync == "off" else "full"
         self._source_ids: dict[Source, int] = {}
-        self._models: dict[str, _Held] = {}
+        self._models: dict[str, _StoredModel] = {}
         self._files = (str(path), f"{os.path.realpath(path)}-wal")  # beside the target of a link
         # Size of the write-ahead log, and of both files, when they were last looked at.
         self.wal_bytes = 0
@@ -85,7 +85,7 @@ class Database:
             )
             try:
                 self.is_new = self._set_up(is_alone=is_alone)
-                self._inodes = self._look()
+                self._inodes = self._measure_files()
                 return
             except BaseException as error:
                 self.db.close()
@@ -145,18 +145,18 @@ class Database:
                 check_intact(
                     model_crc(i, name, data_type, count) == crc, self.path, "the list of models"
                 )
-                held = _Held(i, data_type, self._log_tables(i, name), count)
+                held = _StoredModel(i, data_type, self._log_tables(i, name), count)
                 saved = self._load_model(reader, held, name, known)
                 self._models[name] = held
                 for used in (saved.sources, saved.clock, saved.floor):
                     unused.difference_update(used)
                 yield saved
-            self._shed(unused)
+            self._delete_unused_sources(unused)
 
     def _log_tables(self, number: int, name: str) -> LogTables:
         return LogTables(self.db, self.path, number, name)
 
-    def _shed(self, unused: set[Source]) -> None:
+    def _delete_unused_sources(self, unused: set[Source]) -> None:
         """Delete sources that no model contains any more, if there are many of them.
 
         If the disk does not accept that, they stay.
@@ -169,7 +169,7 @@ class Database:
             self._source_ids = {s: i for s, i in self._source_ids.items() if s not in unused}
 
     def _load_model(
-        self, reader: "_Reader", held: _Held, name: str, sources: KnownSources
+        self, reader: "_Reader", held: _StoredModel, name: str, sources: KnownSources
     ) -> SavedModel:
         saved = SavedModel(name, held.data_type, [], [], [], {}, marks=self._load_marks(name))
         held.log.load(saved, sources, reader.read)
@@ -262,7 +262,7 @@ class Database:
         held = self._models.get(batch.name)
         if held is None:
             number = self._new_model(batch)
-            held = _Held(number, batch.data_type, self._log_tables(number, batch.name), 0)
+            held = _StoredModel(number, batch.data_type, self._log_tables(number, batch.name), 0)
         i = held.number
         if batch.replace:
             held.log.clear()
@@ -287,7 +287,7 @@ class Database:
             held = held._replace(counted=UNCOUNTED)
         self._models[batch.name] = held
 
-    def _count(self, name: str, held: "_Held", count: int) -> None:
+    def _count(self, name: str, held: _StoredModel, count: int) -> None:
         """Save the number of a model's rows.
 
         Doing so with each write would cost a page each time.
@@ -335,7 +335,7 @@ class Database:
         sources = self.db.execute("SELECT source, id FROM sources ORDER BY id")
         self._source_ids = {Source(source): i for source, i in sources}
         self._models = {
-            name: _Held(i, data_type, self._log_tables(i, name), counted)
+            name: _StoredModel(i, data_type, self._log_tables(i, name), counted)
             for i, name, data_type, counted in self.db.execute(
                 "SELECT id, name, type, rows FROM models"
             ).fetchall()
@@ -351,11 +351,11 @@ class Database:
         What is written to them would be lost when this process ends.
         """
         with disk_errors(self.path, "can't look at"):
-            inodes = self._look()
+            inodes = self._measure_files()
         if inodes != self._inodes:
             raise Damaged("can't write", self.path, "it was removed, or replaced, while in use")
 
-    def _look(self) -> list[int]:
+    def _measure_files(self) -> list[int]:
         """Return the inodes of the files, with 0 for a missing one, and update the sizes."""
         inodes = []
         self.bytes = 0

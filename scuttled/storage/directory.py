@@ -29,7 +29,7 @@ from zlib import crc32
 
 from scuttled.errors import CantCreate
 from scuttled.replica.update import NODE_ID_BYTES, NodeId
-from scuttled.runtime.machine import account, read_proc
+from scuttled.runtime.machine import read_proc, user_name
 from scuttled.storage.errors import disk_errors
 from scuttled.transport.keys import FILE as KEY
 from scuttled.whole_file import read_text, replacing, sync_folder
@@ -268,7 +268,9 @@ def _lock(directory: Path) -> tuple[int, int]:
             if not _is_free(lock):
                 raise _in_use(directory, os.pread(lock, _PID_WIDTH, 0).decode("ascii", "replace"))
         except OSError as error:
-            message = f"can't use the state directory {directory}: {_why_not(directory, error)}"
+            message = (
+                f"can't use the state directory {directory}: {_explain_error(directory, error)}"
+            )
             hint = "use another one with --data DIR, or keep the state in memory with --memory"
             if error.errno == EROFS:  # for a service, ProtectSystem= makes it so
                 hint = f"in a systemd unit, add ReadWritePaths={directory}; otherwise {hint}"
@@ -277,7 +279,7 @@ def _lock(directory: Path) -> tuple[int, int]:
     return place, lock
 
 
-def of_others(directory: Path, uid: int) -> list[str]:
+def foreign_files(directory: Path, uid: int) -> list[str]:
     """List the state files that do not belong to the user `uid`, such as `lock belongs to root`."""
     found = []
     names = [*(f"{FILE}{suffix}" for suffix in COMPANIONS), IDENTITY, LOCK, KEY]
@@ -286,7 +288,7 @@ def of_others(directory: Path, uid: int) -> list[str]:
     for name in names:
         with suppress(OSError):
             if (owner := (directory / name).stat().st_uid) != uid:
-                found.append(f"{name} belongs to {account(owner)}")
+                found.append(f"{name} belongs to {user_name(owner)}")
     return found
 
 
@@ -300,12 +302,12 @@ def restore_hint(directory: Path) -> str:
         owner = directory.stat().st_uid
     except OSError:
         return ""
-    odd = [f"it belongs to {account(owner)}"] if owner != uid else of_others(directory, uid)
+    odd = [f"it belongs to {user_name(owner)}"] if owner != uid else foreign_files(directory, uid)
     if uid == 0 or not odd:
         return ""
     if owner not in (uid, 0):  # it may be in use, for example by a service
-        return f"{odd[0]}: sudo -u {account(owner)} scuttled serve"
-    return f"{', '.join(odd)}: sudo chown -R {account(uid)}: {quote(str(directory))}"
+        return f"{odd[0]}: sudo -u {user_name(owner)} scuttled serve"
+    return f"{', '.join(odd)}: sudo chown -R {user_name(uid)}: {quote(str(directory))}"
 
 
 def _is_free(descriptor: int) -> bool:
@@ -334,7 +336,7 @@ def _holder(place: int) -> str:
     return next((row[4] for row in rows if row[1] == "FLOCK" and row[5].endswith(inode)), "")
 
 
-def _why_not(directory: Path, error: OSError) -> str:
+def _explain_error(directory: Path, error: OSError) -> str:
     """Describe why the directory can't be used.
 
     The kernel reports "File exists" for anything in its place that is not a directory.

@@ -77,7 +77,9 @@ class SmallFiles:
                     content, saving = self._due.pop(name)
                     try:
                         with trio.CancelScope(shield=True):
-                            await self._environment.beside(self.directory.replace, name, content())
+                            await self._environment.run_blocking(
+                                self.directory.replace, name, content()
+                            )
                     except StorageError as error:
                         saving.set_exception(error)
                     else:
@@ -130,7 +132,7 @@ class Flusher:
         """Write what is new to the journal. The worker rings again if that takes long."""
         durability = self.durability
         while self._journal_is_idle():
-            if self._journal_fails or durability.failing:
+            if self._journal_fails or durability.failure:
                 self._database_due.ring()
                 break
             self._batch = durability.for_journal()
@@ -160,7 +162,7 @@ class Flusher:
             self._begin_file()
         else:
             self._batch = None
-            self.writes.note(self.environment.turn.clock() - self._began_s)
+            self.writes.record(self.environment.turn.clock() - self._began_s)
             self._note_space()
             if not self.storage.has_spare_space:  # the database may need the space of the journal
                 self._database_due.ring()
@@ -194,7 +196,7 @@ class Flusher:
         if batch is not None:
             self._begin_file()  # in the same step: the files before it are in the batch
         try:
-            room = await self.environment.beside(self._write_in_thread, batch, self._file)
+            room = await self.environment.run_blocking(self._write_in_thread, batch, self._file)
         except StorageError as error:
             has_journal = not self._journal_fails and self.storage.journal.bytes < JOURNAL_MAX
             if isinstance(error, Damaged):
@@ -202,7 +204,7 @@ class Flusher:
             elif isinstance(error, Locked) and has_journal:
                 self._wait_for_lock(error)
             else:
-                await self._fails(error)
+                await self._handle_failure(error)
             return
         self._journal_bytes = self.storage.journal.bytes
         self._disk_space = room
@@ -210,10 +212,10 @@ class Flusher:
         self.durability.note_delay("")
         if batch is not None:
             self.durability.note_in_database(batch)
-            if self.durability.failing:
+            if self.durability.failure:
                 message = "the disk accepts writes again after %d failures"
                 logger.info(message, self._backoff.failures)
-                self.durability.fails("")
+                self.durability.set_failure("")
                 self._backoff.reset()
             self._journal_fails = False
             self._journal_due.ring()  # the journal may go on
@@ -226,7 +228,7 @@ class Flusher:
             self.storage.check_files()
         else:
             self.storage.write(batch, file)
-            self.checkpoints.note(self.environment.turn.clock() - began_s)
+            self.checkpoints.record(self.environment.turn.clock() - began_s)
         return self._measure_space()
 
     def _measure_space(self) -> int:
@@ -268,19 +270,19 @@ class Flusher:
             logger.warning("%s: updates are kept in the journal meanwhile", error.message)
         self.durability.note_delay(error.message, error.hint)
 
-    async def _fails(self, error: StorageError) -> None:
+    async def _handle_failure(self, error: StorageError) -> None:
         """Reject writes of users, and pause before the next attempt."""
-        if not self.durability.failing:
+        if not self.durability.failure:
             logger.error(
                 "%s: writes are rejected until the disk works again; reads and gossip continue",
                 error.message,
             )
         fault = error.fault if isinstance(error, DiskError) else error.message
-        self.durability.fails(fault, error.hint, is_full=isinstance(error, Full))
+        self.durability.set_failure(fault, error.hint, is_full=isinstance(error, Full))
         if not self.durability.relays_unsaved:
             # Otherwise unsaved updates are not forwarded, and peers get them from others.
             with suppress(StorageError):
-                await self.environment.beside(self.storage.mark)
+                await self.environment.run_blocking(self.storage.mark)
                 self.durability.relay_unsaved(True)
         await trio.sleep(self._backoff.next_s())
         self._database_due.ring()
@@ -289,7 +291,7 @@ class Flusher:
         """Remove the mark, since everything that this node has forwarded is saved."""
         if self.durability.relays_unsaved and self.durability.is_saved():
             try:
-                await self.environment.beside(self.storage.unmark)
+                await self.environment.run_blocking(self.storage.unmark)
             except StorageError as error:
                 logger.warning("%s: retrying with the next write", error.message)
             else:
@@ -301,7 +303,7 @@ class Flusher:
         """Save another id, then use it. If the disk fails, the next handshake tries again."""
         node = self.node
         try:
-            node_id, use_key = await self.environment.beside(self._save_another_id)
+            node_id, use_key = await self.environment.run_blocking(self._save_another_id)
         except StorageError as error:
             logger.error("%s, and no other id could be saved: %s", node.duplicate_id, error)
             node.duplicate_id = ""  # the next handshake reports it again
@@ -323,16 +325,16 @@ class Flusher:
         author = self.node.author
         now = self.now()
         if now.mono_s - self._replaced_at_s < REPLACE_INTERVAL_S:
-            await self._fails(found)
+            await self._handle_failure(found)
             return
         life = another_life(author.life, self.rng.getrandbits)
         identity = Identity(author.node_id, life, author.hlc.last)
         try:
-            await self.environment.beside(
+            await self.environment.run_blocking(
                 self.storage.replace_database, found, now.wall_ms, identity
             )
         except StorageError as error:
-            await self._fails(error)
+            await self._handle_failure(error)
             return
         self._replaced_at_s = now.mono_s
         self.node.note_lost_storage(life, now.wall_ms)

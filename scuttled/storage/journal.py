@@ -43,7 +43,7 @@ from scuttled.replica.storage_cursor import Marks
 from scuttled.replica.update import Source
 from scuttled.storage.directory import JOURNAL
 from scuttled.storage.errors import disk_error, disk_errors
-from scuttled.storage.log_tables import divided
+from scuttled.storage.log_tables import split_by_size
 from scuttled.whole_file import sync_folder
 
 FRAME_BYTES = 1 << 20  # a batch with more records has several frames
@@ -65,7 +65,7 @@ class Frame(NamedTuple):
     updates: list[Updates]
 
 
-class Found(NamedTuple):
+class JournalContents(NamedTuple):
     """What the journal holds at a start."""
 
     frames: list[Frame]
@@ -185,7 +185,7 @@ def _contents(batch: Batch) -> Iterator[tuple[object, ...]]:
     for model in batch.models:
         runs: list[tuple[object, ...]] = []
         for updates in model.entries:
-            for positions, sources, records in divided(updates) if updates.records else ():
+            for positions, sources, records in split_by_size(updates) if updates.records else ():
                 if size >= FRAME_BYTES:
                     models.append((model.name, model.data_type, (), None, runs))
                     yield True, batch.hlc, models
@@ -217,7 +217,7 @@ def _parse(content: bytes) -> tuple[bool, list[Frame]]:
     ]
 
 
-def read_journal(folder: Path, first: int) -> Found:
+def read_journal(folder: Path, first: int) -> JournalContents:
     """Return all complete batches in the files from number `first` on. Raises StorageError.
 
     Nothing counts behind damage. The caller has to record that updates may be lost, and then call
@@ -235,11 +235,13 @@ def read_journal(folder: Path, first: int) -> Found:
             number, good, is_whole = _read(data, number, frames)
             if is_whole:
                 continue
-        return Found(frames, at + 1, max(number, 0), f"{path} is damaged or missing", good)
-    return Found(frames, first + len(files), max(number, 0), "")
+        return JournalContents(
+            frames, at + 1, max(number, 0), f"{path} is damaged or missing", good
+        )
+    return JournalContents(frames, first + len(files), max(number, 0), "")
 
 
-def cut_off_damage(folder: Path, found: Found) -> None:
+def cut_off_damage(folder: Path, found: JournalContents) -> None:
     """Keep only what `found` holds, so that new files can follow. Raises StorageError.
 
     The rest stays in `journal.N.damaged` for a person to look at. Until the last step, the next

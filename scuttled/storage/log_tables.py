@@ -39,7 +39,7 @@ BLOCK_MIN = 64
 BLOCK_BYTES_MAX = 256 << 10
 
 
-def divided(updates: Updates) -> Iterator[Updates]:
+def split_by_size(updates: Updates) -> Iterator[Updates]:
     """Split updates into stretches, each of which fits into a block or is too short for one."""
     size = len(updates.records)
     if size < BLOCK_MIN or sum(map(len, updates.records)) <= BLOCK_BYTES_MAX:
@@ -47,7 +47,7 @@ def divided(updates: Updates) -> Iterator[Updates]:
         return
     positions, sources, records = updates
     for half in (slice(size // 2), slice(size // 2, size)):
-        yield from divided(Updates(positions[half], sources[half], records[half]))
+        yield from split_by_size(Updates(positions[half], sources[half], records[half]))
 
 
 def pack(updates: Updates) -> bytes:
@@ -253,7 +253,7 @@ class LogTables:
             self._db.execute(statement, self._places(start))
 
     def _add(self, updates: Updates, ids: Mapping[Source, int]) -> None:
-        for some in divided(updates):
+        for some in split_by_size(updates):
             if len(some.records) >= BLOCK_MIN:
                 self._add_block(some)
             else:

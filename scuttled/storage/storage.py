@@ -37,9 +37,9 @@ from scuttled.storage.directory import Identity as Identity
 from scuttled.storage.errors import Damaged as Damaged
 from scuttled.storage.errors import Full, Locked
 from scuttled.storage.journal import (
-    Found,
     Frame,
     Journal,
+    JournalContents,
     cut_off_damage,
     read_journal,
     set_journal_aside,
@@ -69,7 +69,7 @@ _UNSIGNED = "unsigned"  # 1: this state contains unsigned updates; 0: it has non
 _JOURNAL = "journal"  # number of the first journal file that is not in the database
 
 
-class Begun(NamedTuple):
+class StartResult(NamedTuple):
     """The identity with which a daemon continues, and warnings for the log."""
 
     identity: Identity
@@ -90,7 +90,7 @@ class Storage:
         self.directory = Directory(directory)
         self._life = 0
         self._boot = ""
-        self._marks: Sequence[str] = ()
+        self._machine_marks: Sequence[str] = ()
         self._runs = False
         self._meta: Meta = {}
         self._is_unsigned = False
@@ -104,15 +104,17 @@ class Storage:
             if self._db is not None and self._db.is_new:
                 set_journal_aside(directory)  # it belongs to a database that is gone
             # The frames that the journal adds to the database. `load` returns both.
-            self._found = self._read_journal()
-            self.next_file = self._found.next_file  # number for the next journal file
-            self.journal = Journal(directory, self._found.next_frame, sync=sync == "full")
+            self._journal_contents = self._read_journal()
+            self.next_file = self._journal_contents.next_file  # number for the next journal file
+            self.journal = Journal(
+                directory, self._journal_contents.next_frame, sync=sync == "full"
+            )
         except BaseException:
             self._abandon()
             self.directory.close()
             raise
 
-    def _read_journal(self) -> Found:
+    def _read_journal(self) -> JournalContents:
         first = self._meta.get(_JOURNAL, 0)
         assert isinstance(first, int)
         return read_journal(self.directory.path, first)
@@ -187,7 +189,9 @@ class Storage:
             return None
         assert isinstance(life, int)
         assert isinstance(last, int)
-        return Identity(NodeId(node_id), life, max([last, *(f.hlc for f in self._found.frames)]))
+        return Identity(
+            NodeId(node_id), life, max([last, *(f.hlc for f in self._journal_contents.frames)])
+        )
 
     def adopt(self, identity: Identity) -> None:
         """Save that the state now belongs to that node."""
@@ -203,7 +207,7 @@ class Storage:
         *,
         signs: bool = False,
         marks: Sequence[str] = (),
-    ) -> Begun:
+    ) -> StartResult:
         """Determine the identity to continue with, and save that a daemon is running.
 
         `boot` is the id of this boot, `marks` are the host name and the network cards. A node with
@@ -213,7 +217,7 @@ class Storage:
         signature.
         """
         self._boot = boot
-        self._marks = marks
+        self._machine_marks = marks
         known = self.identity(node_id)
         was = None
         warnings: list[str] = []
@@ -248,8 +252,8 @@ class Storage:
             self._life = 0
             self._runs = True
         # The new life is on disk, or the mark: no later start continues as one that lost updates.
-        cut_off_damage(self.directory.path, self._found)
-        return Begun(identity, warnings, was)
+        cut_off_damage(self.directory.path, self._journal_contents)
+        return StartResult(identity, warnings, was)
 
     def _check_signed(self, known: Identity, node_id: NodeId | None) -> None:
         """Raise ConfigError if other nodes would reject updates that this state contains."""
@@ -280,8 +284,8 @@ class Storage:
         elif self.may_have_forgotten(boot):
             why = "the machine crashed or lost power, so the last writes of this node may be lost"
             life = known.life + 1  # only this node continues from this state
-        elif self._found.damage:
-            why = f"the last writes of this node may be lost, since {self._found.damage}"
+        elif self._journal_contents.damage:
+            why = f"the last writes of this node may be lost, since {self._journal_contents.damage}"
         else:
             return known.life, []
         asks = "fetching its earlier updates from peers"
@@ -299,7 +303,7 @@ class Storage:
         A clone of a whole disk or machine contains the same files. If both continued as the same
         life, peers would confuse their updates and miss some.
         """
-        if is_other_machine(str(self._meta.get("machine", "")).split(), self._marks):
+        if is_other_machine(str(self._meta.get("machine", "")).split(), self._machine_marks):
             return True
         boot, _, device = str(self._meta.get("device", "")).partition(" ")
         devices = {device, str(self.directory.device)}
@@ -321,23 +325,23 @@ class Storage:
         run: Meta = {"run": self._boot, "run_sync": self.sync, "places": places, COUNTED: ""}
         device = f"{self._boot} {self.directory.device}"
         run[_UNSIGNED] = int(self._is_unsigned)
-        self._note({**run, "machine": " ".join(self._marks), "device": device})
+        self._note({**run, "machine": " ".join(self._machine_marks), "device": device})
         self._runs = True
 
     def _note(self, meta: Meta) -> None:
-        self._put(partial(self._database.note, meta))
+        self._save_with_space(partial(self._database.note, meta))
         self._meta.update(meta)
 
     def load(self, progress: Progress = lambda rows, about: None) -> Iterator[SavedModel]:
         """Yield every saved model. Raises Damaged, possibly after some; then call `set_aside`."""
         frames: dict[str, list[Frame]] = {}
-        for frame in self._found.frames:
+        for frame in self._journal_contents.frames:
             frames.setdefault(frame.model, []).append(frame)
         for saved in self._database.load(progress):
             yield with_frames(saved, frames.pop(saved.name, []))
         for name, new in frames.items():
             yield with_frames(SavedModel(name, new[0].data_type, [], [], [], {}), new)
-        self._found = self._found._replace(frames=[])
+        self._journal_contents = self._journal_contents._replace(frames=[])
 
     # --- saving ---
 
@@ -347,13 +351,15 @@ class Storage:
         Everything that the journal files before number `file` hold has to be in it: they are then
         deleted. Only one call may run at a time.
         """
-        self._put(partial(self._write, batch, file), batch.bytes, frees=batch.freed > 0)
+        self._save_with_space(partial(self._write, batch, file), batch.bytes, frees=batch.freed > 0)
         with suppress(StorageError):  # a start ignores them, and the next call tries again
             self.journal.delete_before(file)
         if self._database.wal_bytes > CHECKPOINT_BYTES or not self.has_spare_space:
             self._try_to_empty_log()
 
-    def _put(self, save: Callable[[], None], size: int = 0, *, frees: bool = False) -> None:
+    def _save_with_space(
+        self, save: Callable[[], None], size: int = 0, *, frees: bool = False
+    ) -> None:
         """Call `save`, which writes about `size` bytes, and find space for it if the disk is full.
 
         The space of the write-ahead log is available after a checkpoint. If that is not enough, the

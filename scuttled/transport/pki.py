@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from scuttled.config.settings import CREDENTIAL
 from scuttled.errors import ConfigError, DataError
-from scuttled.runtime.machine import account
+from scuttled.runtime.machine import user_name
 
 if TYPE_CHECKING:
     from scuttled.transport.certificates import Certificate
@@ -109,7 +109,7 @@ def read_pki(
 
     from scuttled.transport import certificates
 
-    path = place_of(ca, "tls.ca", environ)
+    path = resolve_path(ca, "tls.ca", environ)
     roots = _read("ca", path, certificates.parse_certificates)
     for root in roots:
         if not root.is_ca:
@@ -125,7 +125,7 @@ def read_pki(
     if not cert:
         return Pki(roots, verify_names=verify_names)
 
-    path = place_of(cert, "tls.cert", environ)
+    path = resolve_path(cert, "tls.cert", environ)
     chain = _read("cert", path, certificates.parse_certificates)
     leaf = chain[0]
     if leaf.is_ca:
@@ -140,7 +140,7 @@ def read_pki(
             hint="scuttled cert issue NAME, which allows both",
         )
 
-    key_path = place_of(key, "tls.key", environ)
+    key_path = resolve_path(key, "tls.key", environ)
     private = _read("key", key_path, certificates.parse_key)
     if not certificates.is_key_of(private, leaf):
         kind = certificates.describe_key(private.public_key())
@@ -153,7 +153,7 @@ def read_pki(
     return Pki(roots, chain, certificates.key_to_pem(private), path, verify_names)
 
 
-def place_of(value: str, setting: str, environ: Mapping[str, str]) -> str:
+def resolve_path(value: str, setting: str, environ: Mapping[str, str]) -> str:
     """Return the path of a setting, which may be `credential:NAME`. Raises ConfigError."""
     if not value.startswith(CREDENTIAL):
         return value
@@ -181,7 +181,7 @@ def _read(setting: str, path: str, parse: Callable[[bytes, str], T]) -> T:
         if isinstance(error, FileNotFoundError):
             hint = "scuttled cert issue NAME, to create one with your own CA"
         elif isinstance(error, PermissionError):
-            hint = f"sudo chown {account(os.geteuid())} {quote(path)}"
+            hint = f"sudo chown {user_name(os.geteuid())} {quote(path)}"
         message = f"tls.{setting}: can't read {path}: {error.strerror}"
         raise ConfigError(message, hint=hint) from error
     if len(text) > FILE_BYTES_MAX:

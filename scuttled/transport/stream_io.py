@@ -93,9 +93,9 @@ class StreamWriter:
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
-        self._rest = b""  # sent before anything else
+        self._unsent = b""  # sent before anything else
         self._fd = -1  # of the socket, if there is one
-        self._below: TlsTransport | None = None  # the stream below TLS
+        self._tls: TlsTransport | None = None  # the stream below TLS
         self._send_some: Callable[[bytes], int] | None = None  # sends without waiting
         self._poll = select.poll()
         below = transport_of(stream)
@@ -105,18 +105,18 @@ class StreamWriter:
             if below is stream:
                 self._send_some = partial(_write_some, self._fd)
             elif isinstance(tls := getattr(stream, "transport_stream", None), TlsTransport):
-                self._below = tls
+                self._tls = tls
                 self._send_some = self._encrypt_some
         elif isinstance(stream, PromptStream):
             self._send_some = stream.send_some
 
     def takes_some(self) -> bool:
         """Return whether `send_now` may be called."""
-        if self._rest or self._send_some is None:
+        if self._unsent or self._send_some is None:
             return False
         if self._fd < 0:
             return isinstance(self._stream, PromptStream) and self._stream.takes_some()
-        return self._below is None or self._below.can_encrypt()
+        return self._tls is None or self._tls.can_encrypt()
 
     def send_now(self, data: bytes) -> bool:
         """Send what the stream takes without waiting.
@@ -124,8 +124,8 @@ class StreamWriter:
         Returns False if some data is left, which `wait` or `send_all` will send.
         """
         assert self._send_some is not None
-        self._rest = data[self._send_some(data) :]
-        return not (self._rest or (self._below is not None and self._below.rest))
+        self._unsent = data[self._send_some(data) :]
+        return not (self._unsent or (self._tls is not None and self._tls.unsent))
 
     def _encrypt_some(self, data: bytes) -> int:
         """Encrypt and send the beginning of `data`, and return its length.
@@ -133,18 +133,18 @@ class StreamWriter:
         The whole record counts as sent. Bytes that the kernel did not take are sent before any
         later data.
         """
-        assert self._below is not None
+        assert self._tls is not None
         data = data[:AT_ONCE_BYTES]
-        record = self._below.encrypt(data)
-        self._below.rest = record[_write_some(self._fd, record) :]
+        record = self._tls.encrypt(data)
+        self._tls.unsent = record[_write_some(self._fd, record) :]
         return len(data)
 
     async def flush(self) -> None:
         """Send the rest of what `send_now` began. This is no checkpoint if there is none."""
-        if self._rest:
+        if self._unsent:
             await self.send_all(b"")
-        elif self._below is not None and self._below.rest:
-            await self._below.send_all(b"")
+        elif self._tls is not None and self._tls.unsent:
+            await self._tls.send_all(b"")
 
     async def wait(self) -> None:
         """Wait until the stream can take more. This is no checkpoint if it already can."""
@@ -154,9 +154,9 @@ class StreamWriter:
 
     async def send_all(self, data: bytes) -> None:
         """Send everything. This is no checkpoint if a socket takes it at once."""
-        data = self._rest + data
-        self._rest = b""
-        if self._fd >= 0 and self._below is None and 0 < len(data) <= AT_ONCE_BYTES:
+        data = self._unsent + data
+        self._unsent = b""
+        if self._fd >= 0 and self._tls is None and 0 < len(data) <= AT_ONCE_BYTES:
             data = data[_write_some(self._fd, data) :]
         if data:
             await self._stream.send_all(data)
@@ -265,7 +265,7 @@ class LinkTimer:
         due_s = self._timed.next_timer(now) - now.mono_s
         return trio.current_time() + min(max(TIMER_S, due_s), SILENCE_S)
 
-    async def keep(self, scope: trio.CancelScope) -> None:
+    async def run(self, scope: trio.CancelScope) -> None:
         """Call the timers until the link has ended.
 
         Then `scope` is cancelled after CLOSING_S, which leaves time for the last messages.

@@ -25,7 +25,7 @@ import trio
 from scuttled.config.address import Address, is_ip, is_loopback, parse_address, to_ip
 from scuttled.errors import CantCreate, ConfigError
 from scuttled.protocol.handshake import Ends
-from scuttled.runtime.machine import own_addresses
+from scuttled.runtime.machine import local_addresses
 from scuttled.runtime.threads import in_thread
 from scuttled.transport.tls import transport_of
 
@@ -83,7 +83,7 @@ async def open_listeners(text: str) -> list[trio.SocketListener]:
             hint = "scuttled status, to see if another daemon runs here; "
             hint += "or choose another --listen ADDR"
         elif error.errno == errno.EADDRNOTAVAIL:  # it may belong to a NAT in front of this machine
-            own = ", ".join(own_addresses()) or "(none)"
+            own = ", ".join(local_addresses()) or "(none)"
             hint = f"--listen 0.0.0.0 --advertise ADDR; this machine has the addresses {own}"
         message = f"can't listen on {text}: {error.strerror or error}"
         raise CantCreate(message, hint=hint) from error

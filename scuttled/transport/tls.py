@@ -24,7 +24,7 @@ from typing import Any, cast
 import trio
 
 from scuttled.errors import ConfigError, DataError, RemoteProtocolError
-from scuttled.protocol.handshake import Channel, Shown
+from scuttled.protocol.handshake import Channel, PeerCertificate
 from scuttled.runtime.error_text import openssl_reason
 from scuttled.transport.pki import Pki
 
@@ -162,7 +162,7 @@ class TlsTransport(trio.abc.Stream):
         self._is_sending = False
         self._has_sent = False  # trio has sent data of ours since the handshake
         # Encrypted bytes that the kernel did not take yet. They are sent first.
-        self.rest = b""
+        self.unsent = b""
 
     def wrap_bio(
         self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **options: Any
@@ -199,9 +199,9 @@ class TlsTransport(trio.abc.Stream):
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        if self.rest:
-            data = self.rest + data
-            self.rest = b""
+        if self.unsent:
+            data = self.unsent + data
+            self.unsent = b""
         self._is_sending = True
         # If this fails or is cancelled, the stream is unusable, and `_is_sending` stays True.
         await self.stream.send_all(data)
@@ -210,7 +210,7 @@ class TlsTransport(trio.abc.Stream):
 
     def can_encrypt(self) -> bool:
         """Return whether `encrypt` would keep the order of records."""
-        return self._has_sent and not self._is_sending and not self.rest
+        return self._has_sent and not self._is_sending and not self.unsent
 
     def encrypt(self, data: bytes) -> bytes:
         """Encrypt `data` and return the bytes to send. Not allowed during the handshake."""
@@ -329,7 +329,7 @@ class Credentials:
         self._contexts = Contexts(seed, self.pki)
         self._seed = seed
 
-    def adopting(self, pki: Pki | None) -> Callable[[], None]:
+    def prepare_switch(self, pki: Pki | None) -> Callable[[], None]:
         """Return a function that switches future handshakes to the certificates of `pki`.
 
         Links that are up stay. Raises ConfigError if `ssl` rejects the certificates.
@@ -458,5 +458,5 @@ def _verify_peer(der: bytes, chain: list[bytes], pki: Pki | None) -> Channel:
     name_fault = partial(certificates.name_fault, leaf) if checks_names else (lambda name: "")
     return Channel(
         encrypted=True,
-        certificate=Shown(sha256(der).digest(), leaf.key_digest, fault, name_fault),
+        certificate=PeerCertificate(sha256(der).digest(), leaf.key_digest, fault, name_fault),
     )

@@ -224,7 +224,7 @@ class Invitations:
         rows: dict[str, object] = {digest: asdict(row) for digest, row in self._issued.items()}
         return json.dumps({**rows, _KEY: self._key, **self._keys}, indent=0)
 
-    def give(self, secret: bytes, uses: int, expires_ms: int, wall_ms: int) -> Future[None]:
+    def issue(self, secret: bytes, uses: int, expires_ms: int, wall_ms: int) -> Future[None]:
         """Record a new invitation. Raises Refused if there are too many."""
         for digest, row in list(self._issued.items()):
             if wall_ms - row.expires_ms > REMEMBERED_MS:

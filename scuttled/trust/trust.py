@@ -92,7 +92,7 @@ class Statement(NamedTuple):
         return _STATEMENT_PREFIX + kind + self.key + self.signer + at + self.certificate + name
 
 
-def short(key: bytes) -> str:
+def short_key(key: bytes) -> str:
     """Return the beginning of a key, for messages."""
     return key.hex()[:SHORT_KEY_DIGITS]
 
@@ -304,7 +304,7 @@ class Trust(Gate):
     def name_of(self, key: bytes) -> str:
         """Return the name under which a member admitted the key, or the beginning of the key."""
         names = [s.name for s in self.about(key) if s.name]
-        return one_line(names[0]) if names else short(key)
+        return one_line(names[0]) if names else short_key(key)
 
     # --- during the handshake; see Gate ---
 
@@ -319,7 +319,7 @@ class Trust(Gate):
         if key and channel.certificate is None and not is_known:
             raise Refusal(
                 Code.KEY,
-                f"{self._name} does not know the key {short(key)} of {name}: "
+                f"{self._name} does not know the key {short_key(key)} of {name}: "
                 "neither node was invited by the other's cluster",
             )
 
@@ -358,7 +358,7 @@ class Trust(Gate):
         if not self.keyring.check(proof.key, proof.signature, signed):
             raise Refusal(Code.CERTIFICATE, "the peer's certificate is not signed by its node key")
 
-    def let_in(
+    def handle_invitation(
         self, channel: Channel, peer: Hello, secret: bytes, now: Instant
     ) -> Iterator[Future[None]]:
         key = channel.key
@@ -401,7 +401,8 @@ class Trust(Gate):
         key = link.channel.key
         if key in self._pinned:
             # This node uses an invitation of the peer. Admit the peer, too, so that each finds the
-            # other's cluster. `let_in` has noted the key, unless the invitation came after it.
+            # other's cluster. `handle_invitation` has noted the key, unless the invitation came
+            # after it.
             self.invitations.note(JOINED, key)
             try:
                 self.publish("join", key, link.peer.name, wall_ms)

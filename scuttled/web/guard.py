@@ -25,7 +25,7 @@ from scuttled.config.address import is_loopback, parse_address, to_ip
 from scuttled.config.settings import Config
 from scuttled.environment import Environment
 from scuttled.errors import NOPERM, ConfigError
-from scuttled.transport.pki import place_of
+from scuttled.transport.pki import resolve_path
 from scuttled.transport.tls import browser_context
 from scuttled.web.messages import Answer, Request, error_answer
 
@@ -160,7 +160,7 @@ def read_rules(config: Config, environment: Environment) -> tuple[Rules, ssl.SSL
 
 def _read_token(setting: str, environ: Mapping[str, str]) -> str:
     """Return the token from the file that the setting `http.token` names. Raises ConfigError."""
-    path = place_of(setting, "http.token", environ)
+    path = resolve_path(setting, "http.token", environ)
     try:
         with open(path, "rb") as file:
             token = file.read(TOKEN_BYTES_MAX).strip()

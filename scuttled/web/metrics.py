@@ -24,7 +24,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from scuttled.aio import Client
 from scuttled.runtime.histogram import BOUNDS_S, Histogram
-from scuttled.runtime.threads import beside
+from scuttled.runtime.threads import in_thread_or_inline
 from scuttled.web.messages import Answer, Request
 
 PAUSE_SAMPLE_S = 0.05  # interval between measurements of the event loop
@@ -77,12 +77,12 @@ class Metrics:
         self._pauses = Histogram()
         self._limiter = trio.CapacityLimiter(1)
 
-    async def keep_measuring(self) -> None:
+    async def measure_pauses(self) -> None:
         """Measure until cancelled."""
         while True:
             due_s = trio.current_time() + PAUSE_SAMPLE_S
             await trio.sleep_until(due_s)
-            self._pauses.note(trio.current_time() - due_s)
+            self._pauses.record(trio.current_time() - due_s)
 
     async def answer(self, request: Request, client: Client) -> Answer:
         """Return all metrics in Prometheus's text format."""
@@ -90,7 +90,9 @@ class Metrics:
         status = await client.request("status")
         timings = [*(await client.request("timings"))["timings"], self._pauses.row("loop_pause")]
         # In a thread: with a thousand peers, this takes a while.
-        text = await beside(partial(_exposition, status, timings), limiter=self._limiter)
+        text = await in_thread_or_inline(
+            partial(_exposition, status, timings), limiter=self._limiter
+        )
         return Answer(text, CONTENT_TYPE_LATEST)
 
 

@@ -225,7 +225,7 @@ class HttpServer:
         self._rules, self._tls = read_rules(config, environment)
         self._connection_count = 0
         self._metrics = Metrics()
-        self.keep_measuring = self._metrics.keep_measuring
+        self.measure_pauses = self._metrics.measure_pauses
 
     async def open(self, stack: AsyncExitStack) -> list[tuple[str, Service]]:
         """Open the listeners of `http.listen`, and return the URL and service of each.

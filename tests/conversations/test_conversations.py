@@ -123,7 +123,7 @@ def live_update():
     talk.then("n1 writes k.")
     talk.at(0.1, "50 ms later acknowledgements are due.")
     put(default(one), "k", "2")
-    one.hurry(default(one))
+    one.replicate_now(default(one))
     one.accepted(default(one))
     talk.then("n1 writes k, and its writer waits until n2 has it on disk.")
     return talk
@@ -214,7 +214,7 @@ def invited(*, is_used_up):
     """The first node joins by an invitation of the second."""
     one, two = a_keyed_node(1), a_keyed_node(2)
     secret = bytes(SECRET_BYTES)
-    two.trust.invitations.give(secret, 1, WALL + 3_600_000, WALL)
+    two.trust.invitations.issue(secret, 1, WALL + 3_600_000, WALL)
     if is_used_up:
         two.trust.invitations.redeem(secret, bytes(32), WALL)
     one.trust.pin(two.trust.key)

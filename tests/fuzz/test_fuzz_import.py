@@ -52,7 +52,7 @@ class ImportTarget(Target):
         for op, fields in [*loads, ("load", {"pairs": [], "mode": "merge"})]:
             more = {"more": True} if fields["pairs"] else {}
             request = Request({"op": op, **fields, **more})
-            assert finished(requests.carry_out(request, NOW)).ok
+            assert finished(requests.execute(request, NOW)).ok
         check_node(node, NOW)
         for part in run.parts.values():
             model = node.models.get(part.model)

@@ -97,7 +97,7 @@ class LinkTarget(Target):
         clock = Clock(rng)
         link = Link(node, dialled=rng.choice(("", "there")), now=NOW)
         self._converse(link, data, clock, disk)
-        node.gone(link)
+        node.on_link_down(link)
         check_afterwards(node, clock.now, disk, meets=not signed)
 
     def _converse(self, link, data, clock, disk):
@@ -150,7 +150,7 @@ def meanwhile(node, choice, now, disk):
                         link.send(Ask(number, "default", 0, []))
         case 9:
             for link in links:
-                link.exchange.send_whole("default")
+                link.exchange.start_repair("default")
 
 
 def lie(m):

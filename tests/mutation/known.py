@@ -46,8 +46,6 @@ EQUAL = {
         "self._ends = {name: model.log.end for name, model in self._models.items()}",
         "pass",
     ),
-    # Sorting a few dictionaries by their size only takes time.
-    ("replica/slot_index.py", "if len(self.parts[-1]) >= PART_SLOTS:", "if True:"),
     # Only thresholds and margins.
     (
         "cli/commands/join.py",
@@ -56,8 +54,8 @@ EQUAL = {
     ),
     (
         "cli/commands/set.py",
-        "width = max((output.width() or 80) - output.span(prefix) - len(suffix), 20)",
-        "width = max((output.width() or 80) - output.span(prefix) - len(suffix), 21)",
+        "width = max((output.width() or 80) - output.display_width(prefix) - len(suffix), 20)",
+        "width = max((output.width() or 80) - output.display_width(prefix) - len(suffix), 21)",
     ),
     (
         "cli/commands/status.py",
@@ -66,8 +64,8 @@ EQUAL = {
     ),
     (
         "replica/arrival_log.py",
-        "if len(named) > TOPS_SOURCES_MAX:",
-        "if (len(named) >= TOPS_SOURCES_MAX):",
+        "if len(named) > STAMPS_MAX:",
+        "if (len(named) >= STAMPS_MAX):",
     ),
     (
         "whole_file.py",

@@ -14,7 +14,7 @@ from support.scenes import EVER, node_id, restore
 
 from scuttled.errors import RemoteProtocolError, ScuttledError
 from scuttled.models.operations import call, operations
-from scuttled.models.registry import MODELS, whole
+from scuttled.models.registry import MODELS, dump_value
 from scuttled.replica.change import BYTES, CLEAR, JSON, OWN, TEXT, make_change, parse
 from scuttled.replica.hlc import Author
 from scuttled.replica.update import NodeId, Update, make_source
@@ -127,4 +127,4 @@ def test_a_model_stays_readable_whatever_a_peer_puts_into_any_slot(data_type, da
     for held in model.shown():
         model.label(held).decode()
         model.value(held)
-    whole(model)
+    dump_value(model)

@@ -69,7 +69,7 @@ def test_daemons_converge_without_faults():
 # So small that every limit is met all the time.
 LIMITS = [
     (arrival_log, "SEGMENT_ENTRIES", 8),
-    (arrival_log, "TOPS_SOURCES_MAX", 2),
+    (arrival_log, "STAMPS_MAX", 2),
     (session, "SKIPS_MAX", 2),
     (session, "SCAN_ENTRIES_MAX", 5),
     (session, "COMMIT_SOURCES_MAX", 1),

@@ -70,7 +70,7 @@ class NodeCaller:
 
     def ask(self, op, now=NOW, **fields):
         """What the operation returns: an answer, a stream, or something to wait for."""
-        return finished(self.requests.carry_out(Request({"op": op, **fields}), now))
+        return finished(self.requests.execute(Request({"op": op, **fields}), now))
 
     def ok(self, op, now=NOW, **fields):
         answer = self.ask(op, now, **fields)

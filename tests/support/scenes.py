@@ -59,14 +59,14 @@ def at_once(result):
 
 def a_door():
     """Return what the control socket needs of a daemon, without a daemon."""
-    lists = dict.fromkeys(("peers", "settings", "timings", "verdicts", "reload"), lambda *_: [])
+    lists = dict.fromkeys(("peers", "settings", "timings", "join_rows", "reload"), lambda *_: [])
     return DaemonInterface(
         **lists,
-        facts=lambda now: {},
+        status=lambda now: {},
         join=lambda addresses, save, invitation, merge: at_once({"added": addresses, "known": []}),
         leave=lambda: 0,
         part=lambda addresses: at_once({"parted": addresses, "configured": []}),
-        decided=lambda addresses: True,
+        is_join_decided=lambda addresses: True,
         compare=lambda: at_once({"refused": "", "changes": []}),
         invite=lambda uses, for_ms, now: at_once({}),
         log=LogRing(),
@@ -326,7 +326,7 @@ class Line:
 
     def hang_up(self):
         for node, link in zip(self.nodes, self.links, strict=True):
-            node.gone(link)
+            node.on_link_down(link)
 
 
 def linked(one=None, two=None, now=NOW):

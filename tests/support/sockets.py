@@ -102,7 +102,7 @@ class Dialled:
 
     @property
     def peers(self):
-        return self._dialler.targets.shown(self.target)
+        return self._dialler.targets.displayed_peers(self.target)
 
     @property
     def states(self):

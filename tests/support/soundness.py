@@ -64,7 +64,7 @@ def _check_counts(model):
 def _read(node, model, now):
     """Read a model in all the ways in which people and programs see it."""
     about = {"model": model.name, "values": True, "deleted": True}
-    listing = list_.carry_out(Context(node, None, now), **about)
+    listing = list_.run(Context(node, None, now), **about)
     while (part := listing.part(now)).end is None:
         protocol.encode({"id": 1, "rows": part.rows})
     kind, whole = model.whole()

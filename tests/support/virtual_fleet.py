@@ -78,14 +78,14 @@ class VirtualMachine(VirtualEnvironment):
     def signals(self):
         return nullcontext(self.sent)
 
-    async def beside(self, work, *args, **_):
+    async def run_blocking(self, work, *args, **_):
         await trio.lowlevel.checkpoint()
         return work(*args)
 
     def has_address(self, host):
         return True
 
-    def own_addresses(self):
+    def local_addresses(self):
         return [parse_address(self._daemon.address).host]
 
     async def look_up(self, address):

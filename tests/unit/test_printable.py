@@ -133,7 +133,7 @@ def test_combining_marks_take_no_column_and_stay_in_their_cell():
     assert formatting.escape("\u0301a") == "\\xcc\\x81a"
     assert formatting.escape("e\u0301") == "e\u0301"
     shown = output.table(["K", "V"], [["e\u0301\ufe0f", "a"], ["ab", "b"]], columns=None)
-    assert [output.span(line) for line in shown.splitlines()] == [5, 5, 5]
+    assert [output.display_width(line) for line in shown.splitlines()] == [5, 5, 5]
     shown = output.table(["K"], [["e" + "\u0301" * 10_000]], columns=None)
     assert len(shown) < 40
     assert shown.endswith("…\n")

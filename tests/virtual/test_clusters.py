@@ -154,12 +154,12 @@ def test_a_node_that_many_dial_at_once_checks_each_link_once_per_message(fleet, 
 
         monkeypatch.setattr(kind, name, counted)
 
-    count(Link, "_take")
+    count(Link, "_dispatch")
     count(Session, "catches_up")
     fleet.cluster(2)
     fleet.time.sleep(5)
     counts.clear()
     fleet.cluster(newcomers)
-    messages = counts["_take"]
+    messages = counts["_dispatch"]
     assert messages > 10 * newcomers
     assert counts["catches_up"] < messages * newcomers / 3

@@ -209,10 +209,10 @@ BEFORE = {
     ("troubleshooting", "scuttled set x y"): lambda reader: (
         reader.monkeypatch.undo(),
         reader.fleet.time.sleep(2),
-        setattr(reader["web1"].node.capacity, "most", 1),
+        setattr(reader["web1"].node.capacity, "max_bytes", 1),
     ),
     ("troubleshooting", "scuttled verify"): lambda reader: (
-        setattr(reader["web1"].node.capacity, "most", 1 << 30),
+        setattr(reader["web1"].node.capacity, "max_bytes", 1 << 30),
         reader["web1"].cli("set", "svc/web", "10.0.0.1:80"),
         reader["db1"].wait("--synced"),
         reader["db1"].damage(b"svc/web"),

@@ -118,7 +118,7 @@ def slow(monkeypatch):
     disk = SimpleNamespace(hangs=False, in_thread=False)
     sync = os.fsync
 
-    async def beside(_, work, *args, **how):
+    async def run_blocking(_, work, *args, **how):
         while disk.hangs:  # noqa: ASYNC110 - the test, which ends it, is no task
             await trio.sleep(0.1)
         disk.in_thread = True
@@ -131,7 +131,7 @@ def slow(monkeypatch):
         assert disk.in_thread, "the event loop waits for the disk"
         sync(file)
 
-    monkeypatch.setattr(VirtualMachine, "beside", beside)
+    monkeypatch.setattr(VirtualMachine, "run_blocking", run_blocking)
     disk.check = partial(monkeypatch.setattr, os, "fsync", checked)
     yield disk
     disk.hangs = False

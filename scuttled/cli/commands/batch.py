@@ -128,7 +128,7 @@ def batch(
             settings.say("scuttled: enter one command per line, and Ctrl-D to finish")
         try:
             for line in read_lines(file, "-"):
-                code = _run_line(line, settings.of_line(connections), as_json=as_json)
+                code = _run_line(line, settings.for_batch_line(connections), as_json=as_json)
                 highest_code = max(highest_code, code)
                 if code and stop:
                     message = f"stopped at line {line.number}, which exited with {code}"

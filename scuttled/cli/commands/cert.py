@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, option
-from scuttled.cli.files import name_of, read_input, writing
+from scuttled.cli.files import input_name, read_input, writing
 from scuttled.cli.settings import Settings
 from scuttled.client.json_form import rfc3339
 from scuttled.errors import CantCreate, ConfigError, DataError, NoInput, Refused, UsageError
@@ -42,7 +42,7 @@ def read_certificates(path: str) -> tuple["Certificate", ...]:
     """
     from scuttled.transport.certificates import FILE_BYTES_MAX, parse_certificates
 
-    return parse_certificates(read_input(path, FILE_BYTES_MAX), name_of(path))
+    return parse_certificates(read_input(path, FILE_BYTES_MAX), input_name(path))
 
 
 def read_issued(directory: str, name: str, *, hint: str) -> "Issued":

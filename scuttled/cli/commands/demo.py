@@ -30,11 +30,11 @@ from typing import Any
 from scuttled.cli import output
 from scuttled.cli.declaration import POSITIVE, command, option
 from scuttled.cli.following import DeferredSignals
-from scuttled.cli.settings import Settings, as_typed
+from scuttled.cli.settings import Settings, with_program_path
 from scuttled.client.client import SOCKET_PATH_BYTES_MAX, Client, Stream
 from scuttled.client.rows import ChangeRow
 from scuttled.errors import CantCreate, Exit, Refused, TimedOut, Unavailable
-from scuttled.runtime.children import DEVNULL, Child, own_command
+from scuttled.runtime.children import DEVNULL, Child, scuttled_command
 from scuttled.units import counted
 
 Fields = dict[str, Any]
@@ -155,7 +155,7 @@ def demo_nodes(signals: DeferredSignals) -> Iterator[list[DemoNode]]:
             "cluster": home.name,  # unique, so that nodes of another demo cannot connect
         }
         flags = [word for flag, value in options.items() for word in (f"--{flag}", str(value))]
-        nodes.append(DemoNode(name, home, [*own_command(), "serve", *flags], signals))
+        nodes.append(DemoNode(name, home, [*scuttled_command(), "serve", *flags], signals))
     try:
         yield nodes
     finally:
@@ -482,7 +482,7 @@ def demo(
     """
     removed = "the nodes and their directory are removed"
     began = time.monotonic()
-    program = as_typed("scuttled")
+    program = with_program_path("scuttled")
     signals = DeferredSignals()
     try:
         with signals.installed():
@@ -494,7 +494,7 @@ def demo(
                     signals.wait_for(None)
             signals.check()  # a signal may have come while the nodes were removed
     except Exit:
-        newline = "\n" if output.is_watched() else ""  # the terminal has echoed ^C on this line
+        newline = "\n" if output.stderr_is_tty() else ""  # the terminal has echoed ^C on this line
         if not settings.quiet:
             output.show(f"{newline}scuttled: stopped: {removed}")
         raise

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from scuttled.cli import output
 from scuttled.cli.declaration import command, option
-from scuttled.cli.settings import Settings, as_typed
+from scuttled.cli.settings import Settings, with_program_path
 from scuttled.errors import Refused
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def doctor(
             state = settings.paint(f"{symptom.state:<4}", _STYLES[symptom.state])
             output.write(output.hanging(f"{state} ", f"{symptom.check}: {symptom.words}", 5))
             if symptom.hint:
-                output.line(f"     hint: {as_typed(symptom.hint)}")
+                output.line(f"     hint: {with_program_path(symptom.hint)}")
     failed = [symptom.check for symptom in symptoms if symptom.state == "fail"]
     if failed:
         advice = f": begin with {failed[0]}" if len(failed) > 1 else f": {failed[0]}"

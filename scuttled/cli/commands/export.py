@@ -14,7 +14,7 @@ from typing import Any
 
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, option
-from scuttled.cli.files import open_whole
+from scuttled.cli.files import open_atomically
 from scuttled.cli.import_format import DATA_TYPE, FORMAT
 from scuttled.cli.import_models import WITH_STATE, plain_state, state_of
 from scuttled.cli.progress import Progress
@@ -83,7 +83,7 @@ def export(
                 for line in lines:
                     output.write(line)
             else:
-                with open_whole(file) as out:
+                with open_atomically(file) as out:
                     out.writelines(lines)
     if file != "-":
         # `lines.keys` is the number of keys in maps only.
@@ -135,7 +135,7 @@ def _model_items(
             yield {**line, "ttl_ms": client.request("model_info", model=name)["ttl_ms"]}
         pattern = at_least(prefix) if prefix else ""
         rows = client.stream("list", model=name, pattern=pattern, values=True)
-        for row in latest(progress.over(rows)):
+        for row in latest(progress.track(rows)):
             if row.key.startswith(prefix):
                 yield row
     elif data_type not in WITH_STATE:

@@ -62,7 +62,9 @@ def get(
                 if default is None:
                     if lookalike := find_other_form(client, model, key):
                         message = f"{error.message}, but {LOOKS_THE_SAME}"
-                        raise Refused(message, hint=settings.command_for(key, lookalike)) from None
+                        raise Refused(
+                            message, hint=settings.command_replacing(key, lookalike)
+                        ) from None
                     raise
                 answer = {"value": os.fsencode(default), "default": True}
     is_document = key is None and answer["kind"] == "json"

@@ -18,9 +18,9 @@ from typing import IO, Any
 
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, option
-from scuttled.cli.files import name_of, open_to_reread
+from scuttled.cli.files import input_name, open_to_reread
 from scuttled.cli.import_format import DATA_TYPE, ImportFile, Section
-from scuttled.cli.import_models import WITH_STATE, calls, is_same, plain_state, state_of
+from scuttled.cli.import_models import WITH_STATE, is_same, plain_state, restore_calls, state_of
 from scuttled.cli.model_keys import existing
 from scuttled.cli.progress import Progress
 from scuttled.cli.settings import Settings
@@ -78,7 +78,7 @@ def import_(
         "".encode(encoding or "utf-8")
     except (LookupError, UnicodeError) as error:  # the codec `undefined` rejects everything
         raise UsageError(f"invalid --encoding {encoding!r:.40}: {error}") from None
-    run = ImportRun(settings, name_of(file), mode=mode, under=under, dry_run=dry_run, yes=yes)
+    run = ImportRun(settings, input_name(file), mode=mode, under=under, dry_run=dry_run, yes=yes)
     with run.errors_with_outcome(), open_to_reread(file) as source:
         contents = ImportFile(source, tsv=tsv, encoding=encoding, checksum=not no_checksum)
         run.read_and_write(source, contents)
@@ -357,7 +357,7 @@ class ImportRun:
             state = [{"name": event["name"], "payload": event["payload"]} for event in state]
         call_requests = [
             ("call", {"model": model, "operation": operation, "args": args})
-            for operation, args in calls(data_type, state)
+            for operation, args in restore_calls(data_type, state)
         ]
         part.counts.update(count=len(call_requests), deleted=part.existing_count or 0)
         if self.dry_run:

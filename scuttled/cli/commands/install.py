@@ -21,7 +21,7 @@ from scuttled.cli.declaration import command, option
 from scuttled.cli.settings import Settings
 from scuttled.errors import CantCreate, Refused
 from scuttled.version import __version__
-from scuttled.whole_file import replacing, unfinished_of
+from scuttled.whole_file import replacing, temporary_path
 
 # --- writing and removing ---
 #
@@ -93,7 +93,7 @@ def sync_files(
         known_checksums = written.pop(name)
         with _as_cant_create(path):
             with suppress(FileNotFoundError, NotADirectoryError):
-                os.unlink(unfinished_of(path))
+                os.unlink(temporary_path(path))
             checksum = _file_checksum(path)
             if checksum in known_checksums:
                 path.unlink()

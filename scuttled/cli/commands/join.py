@@ -115,20 +115,20 @@ def invitation_of(words: tuple[str, ...], path: str | None) -> str:
     It can be read from a file, so that the secret is not visible in the list of processes. Raises
     UsageError, NoInput, DataError.
     """
-    from scuttled.config.address import is_of_invitation
+    from scuttled.config.address import looks_like_invitation
 
-    if path is None and is_of_invitation(*words):
+    if path is None and looks_like_invitation(*words):
         return " ".join(words)  # an invitation with line breaks is pasted as several words
     if path is None and words != ("-",):
         return ""
     if path is not None and words:
         raise UsageError("--file cannot be used together with an argument")
-    from scuttled.cli.files import name_of, read_input
+    from scuttled.cli.files import input_name, read_input
 
     line = os.fsdecode(read_input(path or "-", LINE_BYTES_MAX)).strip()
     if not line:
         hint = "on a member of the cluster: scuttled invite"
-        raise DataError(f"no invitation in {name_of(path or '-')}", hint=hint)
+        raise DataError(f"no invitation in {input_name(path or '-')}", hint=hint)
     return line
 
 

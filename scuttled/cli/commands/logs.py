@@ -4,7 +4,7 @@ import time
 
 from scuttled.cli import output
 from scuttled.cli.declaration import command, option
-from scuttled.cli.following import NO_RECONNECT, DeferredSignals, parts
+from scuttled.cli.following import NO_RECONNECT, DeferredSignals, follow_stream
 from scuttled.cli.formatting import clock_time
 from scuttled.cli.settings import Settings
 from scuttled.client.client import Client, Stream
@@ -86,7 +86,7 @@ def logs(
 
     signals = DeferredSignals()
     with signals.installed():
-        for part in parts(settings, signals, open_stream, reconnect=not no_reconnect):
+        for part in follow_stream(settings, signals, open_stream, reconnect=not no_reconnect):
             for row in map(LogRow.of, part.rows if part else ()):
                 if row.missed:
                     missed = counted(row.missed, "line")

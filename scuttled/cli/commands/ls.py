@@ -96,4 +96,4 @@ def ls(
     if similar:
         output.flush()
         message = f"no key {pattern!r} in model {settings.model}, but {similar}"
-        settings.advise(message, settings.command_for(pattern, suggestion))
+        settings.advise(message, settings.command_replacing(pattern, suggestion))

@@ -58,7 +58,7 @@ def seen_cell(peer: dict[str, Any]) -> str:
     return "now" if age_s < 1 else format_duration(age_s)
 
 
-def notes_of(peer: dict[str, Any]) -> list[tuple[str, str]]:
+def peer_notes(peer: dict[str, Any]) -> list[tuple[str, str]]:
     """Return why a peer is not up and what helps, as far as that is known, with labels."""
     notes = (("why", peer.get("reason")), ("hint", peer.get("hint")))
     return [(label, text) for label, text in notes if text]
@@ -103,7 +103,7 @@ def show_peers(settings: Settings, rows: list[dict[str, Any]]) -> None:
         "name node address state rtt_ms lag lag_ms seen_ms version reason hint configured"
         " reachable",
         fields=lambda p: {**p, "seen": rfc3339(p["seen_ms"])} if p.get("seen_ms") else p,
-        notes=lambda peer: [f"{label}: {text}" for label, text in notes_of(peer)],
+        notes=lambda peer: [f"{label}: {text}" for label, text in peer_notes(peer)],
         unknown="-",
         styles=STYLES,
     )

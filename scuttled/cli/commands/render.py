@@ -22,7 +22,7 @@ from scuttled.backoff import Backoff
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, option, seconds
 from scuttled.cli.files import open_to_read
-from scuttled.cli.following import Absence, DeferredSignals
+from scuttled.cli.following import DeferredSignals, Outage
 from scuttled.cli.formatting import printable
 from scuttled.cli.rendered_file import RenderedFile
 from scuttled.cli.settings import Settings
@@ -255,7 +255,7 @@ class RenderLoop:
 
     def run(self) -> None:
         """Follow the state. Waits for a daemon that is gone."""
-        absence = Absence(self._settings, self._signals)
+        absence = Outage(self._settings, self._signals)
         with self._signals.installed():
             while True:
                 try:
@@ -264,7 +264,7 @@ class RenderLoop:
                 except (Unavailable, TimedOut) as error:
                     absence.pause(error)
 
-    def _follow(self, client: Client, absence: Absence) -> None:
+    def _follow(self, client: Client, absence: Outage) -> None:
         """Follow one daemon until it is gone: raises Unavailable or TimedOut."""
         with self._signals.interruptible():
             client.hello()
@@ -283,7 +283,7 @@ class RenderLoop:
             part = self._stream.part(waits=False) if self._stream else None
             if part is not None and self._watch.take(part):
                 self._debounce.changed(time.monotonic())
-            if self._template.has_news():
+            if self._template.has_changed():
                 self._rejected = None  # the template may be correct now
                 self._debounce.changed(time.monotonic())
             if time.monotonic() >= self._debounce.due:
@@ -363,5 +363,5 @@ def _report(file: RenderedFile, result: str | ScuttledError) -> None:
         output.flush()
     elif isinstance(result, ScuttledError):
         settings.report(result)
-    elif result == "written" or settings.verbose or output.is_watched():
+    elif result == "written" or settings.verbose or output.stderr_is_tty():
         settings.say(f"{file.path} {result}")

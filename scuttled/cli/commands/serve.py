@@ -64,12 +64,12 @@ def serve(
     """
     from scuttled.cli.commands.join import invitation_of
     from scuttled.config import config
-    from scuttled.config.address import is_of_invitation
+    from scuttled.config.address import looks_like_invitation
     from scuttled.daemon import daemon
     from scuttled.runtime.logs import log_repeats, set_up_logging
 
     # An invitation with line breaks is pasted as several words.
-    if pieces and not (join and is_of_invitation(join, *pieces)):
+    if pieces and not (join and looks_like_invitation(join, *pieces)):
         raise UsageError(
             "unexpected argument: serve takes only options",
             hint="scuttled serve --help",
@@ -86,7 +86,11 @@ def serve(
     try:
         invitation = (invitation_of((join, *pieces), None) or join) if join else ""
         daemon.serve(
-            loaded, say=output.say, read=read, invitation=invitation, is_watched=output.is_watched()
+            loaded,
+            say=output.say,
+            read=read,
+            invitation=invitation,
+            is_watched=output.stderr_is_tty(),
         )
     finally:
         log_repeats(rest=True)

@@ -46,10 +46,10 @@ def read_value(
         from scuttled.cli.formatting import kind_of
 
         return kind_of(content), content
-    from scuttled.cli.files import text_of
+    from scuttled.cli.files import decode_text
     from scuttled.client.json_form import parse_json
 
-    text = text_of(content)
+    text = decode_text(content)
     if parse_json(text) is None:
         raise DataError("value is not valid JSON; nothing was written")
     # JSON allows blanks around a value, but they are not part of it.
@@ -162,12 +162,12 @@ def set_(
         prefix = f"{escape(key)} = "
         note = ", checked on this node only" if if_absent or if_rev else ""
         suffix = f"  (rev {rev}{note}{_replicas_text(answer)})"
-        width = max((output.width() or 80) - output.span(prefix) - len(suffix), 20)
+        width = max((output.width() or 80) - output.display_width(prefix) - len(suffix), 20)
         output.write(f"{prefix}{output.cut(escape(content[: 4 * width]), width)}{suffix}\n")
     if lookalike:
         output.flush()
         message = f"{model_keys.LOOKS_THE_SAME}; it was not changed"
-        settings.advise(message, settings.command_for(key, lookalike))
+        settings.advise(message, settings.command_replacing(key, lookalike))
 
 
 @command("del", dashes=1)
@@ -231,7 +231,7 @@ def del_(
     if not count:
         if lookalike:
             message = f"no key {keys[0]!r} in model {model}, but {LOOKS_THE_SAME}"
-            hint = settings.command_for(keys[0], lookalike)
+            hint = settings.command_replacing(keys[0], lookalike)
             raise Refused(f"nothing deleted: {message}", hint=hint)
         message = f"no key {keys[0]!r}" if len(keys) == 1 else "none of these keys"
         hint = ""

@@ -7,7 +7,7 @@ from typing import Any
 from scuttled.cli import output
 from scuttled.cli.commands.peers import show_peers
 from scuttled.cli.declaration import command, option
-from scuttled.cli.settings import Settings, as_typed
+from scuttled.cli.settings import Settings, with_program_path
 from scuttled.errors import Exit, NotPermitted, Refused, TimedOut, Unavailable
 from scuttled.strict_json import dump_json
 from scuttled.units import counted, format_bytes, format_duration
@@ -39,7 +39,7 @@ def status(
     else:
         for message in headlines(answer):
             output.line(message)
-        for label, message in screen(answer):
+        for label, message in detail_rows(answer):
             output.write(output.hanging(f"{label:<9}", message, 9))
         if answer["links"]:
             output.write("\n")
@@ -50,7 +50,7 @@ def status(
         summary = [answer["summary"]] if "summary" in answer else []  # older daemons have none
         # If a machine is silent, the summary has the same text as that problem.
         problems = "; ".join(dict.fromkeys([*summary, *answer["problems"]]))
-        hints = [problem["hint"] for problem in problems_of(answer) if problem["hint"]]
+        hints = [problem["hint"] for problem in diagnoses(answer) if problem["hint"]]
         message = problems or "the daemon gave no reason"
         raise Refused(f"{_label(answer)} is degraded: {message}", hint=hints[0] if hints else "")
 
@@ -74,7 +74,7 @@ def facts_line(status: dict[str, Any]) -> str:
     return f"members {status['members']:,}  keys {status['keys']:,}  up {up}"
 
 
-def problems_of(status: dict[str, Any]) -> list[dict[str, str]]:
+def diagnoses(status: dict[str, Any]) -> list[dict[str, str]]:
     """Return the text and hint of each problem. Older daemons give no hints."""
     problems: list[dict[str, str]] = status.get("diagnoses") or [
         {"words": message, "hint": ""} for message in status["problems"]
@@ -82,7 +82,7 @@ def problems_of(status: dict[str, Any]) -> list[dict[str, str]]:
     return problems
 
 
-def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def detail_rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the labels and texts between the headlines and the table of links.
 
     Fields that older daemons lack are read with `status.get`.
@@ -156,10 +156,10 @@ def screen(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         for event in events:
             age = format_duration(max(now_ms - event["at_ms"], 0) / 1000)
             yield label, f"{age} ago: {event['words']}"
-    for problem in problems_of(status):
+    for problem in diagnoses(status):
         yield "problem", problem["words"]
         if problem["hint"]:
-            yield "  hint", as_typed(problem["hint"])
+            yield "  hint", with_program_path(problem["hint"])
 
 
 @command("reload")

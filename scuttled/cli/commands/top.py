@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 from scuttled.cli import output
 from scuttled.cli.commands.status import facts_line, headlines
 from scuttled.cli.declaration import POSITIVE, command, option, seconds
-from scuttled.cli.following import Absence, DeferredSignals
+from scuttled.cli.following import DeferredSignals, Outage
 from scuttled.cli.formatting import clock_time
 from scuttled.cli.settings import Settings
 from scuttled.client.client import TIMEOUT_S
@@ -47,13 +47,13 @@ def top(
     """
     if interval_s < _INTERVAL_MIN_S:
         raise UsageError(f"invalid --interval of {interval_s:g} s (minimum: {_INTERVAL_MIN_S:g} s)")
-    is_terminal = output.is_tty() and output.is_watched() and settings.form == "table"
+    is_terminal = output.is_tty() and output.stderr_is_tty() and settings.form == "table"
     has_keyboard = sys.stdin is not None and sys.stdin.isatty()
     can_draw = settings.environ.get("TERM", "dumb") != "dumb"
     if number is None and is_terminal and has_keyboard and can_draw:
         _show_screen(settings, interval_s)
     signals = DeferredSignals()
-    absence = Absence(settings, signals)
+    absence = Outage(settings, signals)
     written = 0
     with settings.connect() as client:
         while True:

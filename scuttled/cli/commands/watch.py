@@ -13,11 +13,11 @@ from scuttled.cli import files, output
 from scuttled.cli.declaration import POSITIVE, argument, command, option, seconds
 from scuttled.cli.following import (
     CHUNK_BYTES,
-    LONG_S,
     NO_RECONNECT,
-    Ask,
+    SLOW_COMMAND_S,
     DeferredSignals,
-    parts,
+    OpenStream,
+    follow_stream,
 )
 from scuttled.cli.formatting import clock_time, escape
 from scuttled.cli.model_keys import find_similar
@@ -133,7 +133,7 @@ def _suggest_similar_keys(settings: Settings, keys: list[str]) -> None:
                 message, suggestion = find_similar(client, settings.model, key)
                 if message:
                     message = f"no key {key!r} in model {settings.model} yet, but {message}"
-                    settings.advise(message, settings.command_for(key, suggestion))
+                    settings.advise(message, settings.command_replacing(key, suggestion))
 
 
 @command(
@@ -270,7 +270,7 @@ class CursorFile:
         if self.path is not None:
             checksum = _checksum_line(cursor.encode("utf-8", "surrogateescape")).decode()
             text = f"{cursor}\n{checksum}\n" if cursor else ""
-            with files.open_whole(self.path, durable=False) as file:
+            with files.open_atomically(self.path, durable=False) as file:
                 file.write(text.encode("utf-8", "surrogateescape"))
             self._saved = cursor
 
@@ -332,7 +332,7 @@ class _Follower:
         has_clock = 0 < len(clock) <= clock_chars_max
         return f"{position.cursor}@{clock}" if has_clock else position.cursor
 
-    def follow(self, open_stream: Ask) -> None:
+    def follow(self, open_stream: OpenStream) -> None:
         """Handle rows until the options or a signal end the command. Raises TimedOut, Exit.
 
         The position is saved in any case, also after an error.
@@ -343,7 +343,7 @@ class _Follower:
         handle = self._run_commands if self.settings.argv else self._write_lines
         with self.cursor_file.errors_with_path(), self.signals.installed():
             try:
-                for part in parts(
+                for part in follow_stream(
                     self.settings, self.signals, open_stream, until=deadline, reconnect=reconnect
                 ):
                     if part is None:  # idle: everything that has arrived is handled
@@ -453,7 +453,7 @@ class _Follower:
         if self.shows_model:
             suffix += f"  {escape(row.model)}"
         if row.kind != "deleted":
-            used = output.span(prefix + suffix) + len(" = ")
+            used = output.display_width(prefix + suffix) + len(" = ")
             width = max((output.width() or 1 << 30) - used, _VALUE_WIDTH_MIN)
             # Only what can fit is escaped: a character has at most 4 bytes.
             prefix += " = " + output.cut(escape((row.value or b"")[: 4 * width]), width)
@@ -492,8 +492,8 @@ class _Follower:
             if not is_long:
                 return
             message = (
-                f"{argv[0]} has been running for {format_duration(LONG_S)} for {change}, and "
-                f"later changes wait; command_timeout is {format_duration(within_s)}"
+                f"{argv[0]} has been running for {format_duration(SLOW_COMMAND_S)} for {change}, "
+                f"and later changes wait; command_timeout is {format_duration(within_s)}"
             )
             hint = f"kill -- {target}"
             if not self._report_json("long", message=message, hint=hint):

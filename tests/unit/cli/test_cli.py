@@ -8,7 +8,7 @@ import pytest
 from support.programs import run_program
 from support.scripted_daemon import ok
 
-from scuttled.cli.settings import Settings, as_typed
+from scuttled.cli.settings import Settings, with_program_path
 
 
 def test_without_a_daemon_the_error_lists_the_sockets_and_a_hint(scuttled, monkeypatch, tmp_path):
@@ -178,7 +178,7 @@ def test_hints_name_the_program_as_it_was_typed_unless_it_is_in_the_path(monkeyp
     ):
         monkeypatch.setattr(sys, "argv", [typed])
         monkeypatch.setenv("PATH", "/nowhere")
-        assert as_typed("scuttled ls") == shown
-        assert as_typed("systemctl start scuttled") == "systemctl start scuttled"
+        assert with_program_path("scuttled ls") == shown
+        assert with_program_path("systemctl start scuttled") == "systemctl start scuttled"
         monkeypatch.setenv("PATH", f"/nowhere:{tmp_path}")
-        assert as_typed("scuttled ls") == "scuttled ls"
+        assert with_program_path("scuttled ls") == "scuttled ls"

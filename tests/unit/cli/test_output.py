@@ -50,8 +50,10 @@ def test_a_table_is_aligned_and_fits():
 
 def test_a_long_value_is_cut_before_it_is_measured(monkeypatch):
     measured = []
-    span = output.span
-    monkeypatch.setattr(output, "span", lambda cell: measured.append(len(cell)) or span(cell))
+    span = output.display_width
+    monkeypatch.setattr(
+        output, "display_width", lambda cell: measured.append(len(cell)) or span(cell)
+    )
     assert output.table(["K"], [["日" * 100_000]], columns=80) == f"K\n{'日' * 39}…\n"
     assert sum(measured) < 1000
 
@@ -62,7 +64,7 @@ def test_a_long_value_is_cut_before_it_is_measured(monkeypatch):
 )
 def test_a_table_is_never_wider_than_the_terminal(rows, columns):
     shown = output.table(["A", "B", "C"], rows, columns=columns)
-    assert all(output.span(line) <= columns for line in shown.split("\n"))
+    assert all(output.display_width(line) <= columns for line in shown.split("\n"))
 
 
 def test_a_table_has_colour_only_if_styles_are_given():
@@ -87,7 +89,7 @@ def test_a_progress_bar_is_shown_only_on_a_terminal_after_a_while(monkeypatch):
         monkeypatch.setattr(progress, "time", mock.Mock(monotonic=clock))
         with progress.Progress("importing", 10, settings) as bar:
             clock.return_value = after_s
-            assert list(bar.over([b"12345", b"67890"])) == [b"12345", b"67890"]
+            assert list(bar.track([b"12345", b"67890"])) == [b"12345", b"67890"]
         assert (stderr.getvalue() != "", "importing" in stderr.getvalue()) == (has_bar, has_bar)
 
 

@@ -141,15 +141,15 @@ def test_a_changed_template_or_include_is_noticed_once(render, template, tmp_pat
     inner = tmp_path / "inner.j2"
     inner.write_text("one")
     assert render('{% include "inner.j2" %}') == "one"
-    assert not template.has_news()
+    assert not template.has_changed()
     (tmp_path / "new").write_text("two!")
     os.replace(tmp_path / "new", inner)
-    assert template.has_news()
-    assert not template.has_news()
+    assert template.has_changed()
+    assert not template.has_changed()
     assert render() == "two!"
-    assert not template.has_news()
+    assert not template.has_changed()
     inner.unlink()
-    assert template.has_news()
+    assert template.has_changed()
 
 
 def test_imported_macros_read_current_keys_at_each_rendering(daemon, render, template, tmp_path):

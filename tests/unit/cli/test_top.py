@@ -117,7 +117,7 @@ def test_a_folder_holds_exactly_the_keys_with_its_prefix(folder, key, rest):
 def test_details_are_folded_without_losing_a_character(parts, width):
     text = "".join(parts)
     lines = folded([("", text)], width)
-    assert all(output.span(line) <= width for line in lines)
+    assert all(output.display_width(line) <= width for line in lines)
     assert "".join(line[2:] for line in lines) == text.replace("\n", "")
 
 

@@ -27,14 +27,14 @@ def limited(per_s, *enforced):
 
 
 def gate(per_s, request=EMIT):
-    return limited(per_s, "events", "map").gate(request)
+    return limited(per_s, "events", "map").bucket_for(request)
 
 
 class Turn:
     """A request that has taken its place in the bucket."""
 
     def __init__(self, bucket, request, now):
-        self.work = bucket.turn(request, now)
+        self.work = bucket.acquire(request, now)
         self.wait = next(self.work, 0)
 
     def wait_s(self, now):
@@ -57,7 +57,9 @@ def test_only_writes_of_an_enforced_type_wait():
         "": [{"op": "get", "key": "k"}, {**load, "dry_run": True}, {}, *calls],
     }.items():
         for request in map(Request, requests):
-            waits = [name for name in ("events", "log", "map") if limited(10, name).gate(request)]
+            waits = [
+                name for name in ("events", "log", "map") if limited(10, name).bucket_for(request)
+            ]
             assert waits == [data_type] * bool(data_type), request
     assert gate(inf) is None
 
@@ -120,10 +122,10 @@ def test_status_shows_the_rates_and_a_node_with_waiting_requests_asks_for_a_high
     pacing = limited(100, "events")
     flows = pacing.node.flow_control.flows
     flows["map"].allowed = inf
-    waiting = [Turn(pacing.gate(EMIT), EMIT, at(0)) for _ in range(125)]
+    waiting = [Turn(pacing.bucket_for(EMIT), EMIT, at(0)) for _ in range(125)]
     assert not waiting[24].wait
     assert waiting[25].wait
-    rows = {row["type"]: row for row in pacing.facts(at(1))}
+    rows = {row["type"]: row for row in pacing.status_rows(at(1))}
     assert rows["map"] == {
         "type": "map", "enforced": False, "wanted_per_s": 0.0, "allowed_per_s": None,
         "total_per_s": 0.0, "held": 0, "why": "no limit",
@@ -131,7 +133,7 @@ def test_status_shows_the_rates_and_a_node_with_waiting_requests_asks_for_a_high
     assert (rows["events"]["allowed_per_s"], rows["events"]["held"]) == (100.0, 100)
     assert rows["log"]["why"] == "rising: no peer was too slow for 0 s"
     assert flows["events"].held
-    flows["events"].turn(100, 100, 1)
+    flows["events"].end_round(100, 100, 1)
     assert flows["events"].wanted == 200
 
 

@@ -130,7 +130,7 @@ def test_a_bulk_deletes_existing_keys_except_in_a_dry_run(caller):
 def test_a_bulk_that_is_too_large_writes_nothing(caller, size):
     """One that can never fit fails before its end."""
     caller.load("old", b"x" * 50_000)
-    caller.node.capacity.most = 100_000
+    caller.node.capacity.max_bytes = 100_000
     over = format_bytes(caller.node.capacity.used() + size + 4 * 240 - 100_000)
     for key in "abcd":
         with suppress(StorageError):
@@ -143,7 +143,7 @@ def test_a_bulk_that_is_too_large_writes_nothing(caller, size):
 
 
 def test_calls_that_can_never_fit_fail_before_the_end_of_the_bulk(caller):
-    caller.node.capacity.most = 100_000
+    caller.node.capacity.max_bytes = 100_000
     call = {"model": "new", "operation": "append", "args": ["x" * 90_000], "more": True}
     for _ in range(2):
         caller.ok("call", **call)
@@ -154,7 +154,7 @@ def test_calls_that_can_never_fit_fail_before_the_end_of_the_bulk(caller):
 def test_a_bulk_that_does_not_grow_fits_on_a_full_node(caller):
     """Replaced values and unchanged keys need no further memory."""
     caller.load(*(part for key in "abcd" for part in (key, b"x" * 50_000)))
-    caller.node.capacity.most = 100_000
+    caller.node.capacity.max_bytes = 100_000
     with pytest.raises(StorageError):
         caller.load("e", b"")
     caller.load("a", b"x" * 90_000, mode="missing", more=True)

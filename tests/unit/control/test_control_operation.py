@@ -56,7 +56,7 @@ def test_every_operation_that_writes_declares_its_data_type():
     """Otherwise flow control would never delay it. Each write reaches the node through one of
     these methods."""
     for op, found in OPERATIONS.items():
-        used = names_used(found.carry_out)
+        used = names_used(found.run)
         if used & {"accepted", "forget", "expel", "steps"}:
             assert found.writes != NOTHING, f"{op} writes: name its data type in writes=..."
         elif op in {"on", "verify"}:  # some of their fields make them write

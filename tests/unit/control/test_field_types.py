@@ -161,7 +161,7 @@ def code_of(requests, asked):
     request = Request(asked)
     request.fields = asked  # with nil and whole floats
     try:
-        finished(requests.carry_out(request, NOW))
+        finished(requests.execute(request, NOW))
     except ScuttledError as error:
         return error.code
     return 0

@@ -239,7 +239,7 @@ def test_all_updates_of_a_model_fit_in_one_answer_or_are_refused(caller, monkeyp
 def test_many_keys_are_deleted_in_steps(caller, fields):
     keys = [f"k{n}" for n in range(2 * STEP_ENTRIES + 1)]
     caller.ok("load", kind="text", pairs=[part for key in keys for part in (key, b"")])
-    work = caller.requests.carry_out(Request({"op": "del", "keys": [*keys, "none"], **fields}), NOW)
+    work = caller.requests.execute(Request({"op": "del", "keys": [*keys, "none"], **fields}), NOW)
     assert [next(work), next(work)] == [None, None]
     assert values(default(caller.node)).keys() == {keys[-1]}
     assert finished(work).ok["count"] == len(keys)
@@ -412,7 +412,7 @@ def test_following_events_writes_only_if_it_creates_the_model():
 def test_a_full_node_accepts_only_calls_that_free_something(caller):
     caller.ok("model_create", model="tags", type="set")
     caller.ok("call", model="tags", operation="add", args=["old"])
-    caller.node.capacity.most = 1
+    caller.node.capacity.max_bytes = 1
     with pytest.raises(StorageError, match="max_size"):
         caller.ok("call", model="tags", operation="add", args=["new"])
     caller.ok("call", model="tags", operation="remove", args=["old"])

@@ -120,7 +120,7 @@ async def test_a_connection_must_begin_with_a_valid_hello(at):
 async def test_a_bug_in_an_operation_is_logged_and_the_connection_goes_on(at, monkeypatch, caplog):
     async with at.caller(greet=False) as caller:
         with monkeypatch.context() as patch:
-            patch.setattr(Requests, "carry_out", None)  # calls it: TypeError
+            patch.setattr(Requests, "execute", None)  # calls it: TypeError
             (answer,) = await caller.ask(HELLO)
         assert answer["error"]["code"] == 70
         assert answer["error"]["message"].startswith("a bug in 'hello': TypeError: ")
@@ -162,7 +162,7 @@ async def test_writes_that_wait_for_the_disk_stop_further_requests(at, monkeypat
     """Otherwise a caller that never reads could fill the memory while the disk is slow. All are
     answered once they are on disk, also when the daemon ends."""
     monkeypatch.setattr(server, "UNSAVED_MAX", 1)
-    monkeypatch.setattr(requests, "TOGETHER_MAX", 20)
+    monkeypatch.setattr(requests, "BATCH_MAX", 20)
     at.member.map.log.storage.stored = at.member.node.durability.stored = True
     answers = []
     async with at.caller() as caller, trio.open_nursery() as nursery:
@@ -271,7 +271,7 @@ async def test_a_client_that_closed_its_sending_side_is_answered_unless_the_daem
         async with at.caller() as caller:
             await caller.say({"id": 1, "op": "wait", "key": f"k{is_stopped}"})
             await caller.stream.send_eof()
-            await comes_true(lambda: at.connection._last)
+            await comes_true(lambda: at.connection._is_closing)
             await wait_all_tasks_blocked()
             if is_stopped:
                 await at.control.finish()
@@ -401,7 +401,7 @@ class Limited(Server):
 
     @property
     def held(self):
-        return self.control.backpressure.facts(read_clocks())[0]["held"]
+        return self.control.backpressure.status_rows(read_clocks())[0]["held"]
 
     async def hold_back(self, caller, *requests):
         """Send them after a request so large that the next one waits for a quarter of an hour."""

@@ -14,7 +14,7 @@ from scuttled.config.config import load
 from scuttled.daemon.daemon import Daemon, serve
 from scuttled.environment import Environment
 from scuttled.errors import CantCreate
-from scuttled.runtime.machine import account
+from scuttled.runtime.machine import user_name
 
 
 def loaded(path, **flags):
@@ -67,5 +67,7 @@ def test_a_state_of_another_user_is_refused_with_a_command_that_helps(tmp_path, 
     monkeypatch.setattr("os.geteuid", lambda: 54321)
     with pytest.raises(CantCreate) as caught:
         serve(loaded(tmp_path), say=pytest.fail)
-    command = f"sudo -u {account(mine)} scuttled serve" if mine else f"sudo chown -R 54321: {data}"
-    assert caught.value.hint == f"it belongs to {account(mine)}: {command}"
+    command = (
+        f"sudo -u {user_name(mine)} scuttled serve" if mine else f"sudo chown -R 54321: {data}"
+    )
+    assert caught.value.hint == f"it belongs to {user_name(mine)}: {command}"

@@ -133,9 +133,9 @@ async def test_the_state_of_an_address_is_not_that_of_an_earlier_invitation(invi
     peers, invitation = invited
     peers.accept(invitation.line)
     peers.part([ONE])
-    assert [row["given_up"] for row in peers.verdicts([ONE])] == [True]
+    assert [row["given_up"] for row in peers.join_rows([ONE])] == [True]
     peers.join([ONE], save=False)
-    assert [row["given_up"] for row in peers.verdicts([ONE])] == [False]
+    assert [row["given_up"] for row in peers.join_rows([ONE])] == [False]
 
 
 def test_an_invitation_beyond_the_limit_of_peers_does_not_admit_its_key(invited, monkeypatch):

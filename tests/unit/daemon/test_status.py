@@ -72,8 +72,8 @@ def test_rates_are_over_the_last_seconds(member):
 
     assert rates() == (0.0, 0.0)
     for second in range(20):
-        member.gossip._past.updates_in = 100 * second
-        member.gossip._past.updates_out = 10 * second * second
+        member.gossip._past_traffic.updates_in = 100 * second
+        member.gossip._past_traffic.updates_out = 10 * second * second
         report.sample(Instant(float(second), 0))
     assert rates() == (100.0, 330.0)  # the last five seconds: (3610 - 1960) / 5
 
@@ -176,7 +176,7 @@ def test_problems_of_a_link_name_the_peer(member):
     assert "model logs with n2: a map here, a log there" in words
     assert "the clock of n2 differs by -1.5 s" in words
     assert "updates in default from n2 are stamped too far in the future" in words
-    session.doubts.add("not signed")
+    session.unverified_reasons.add("not signed")
     assert "updates in default from n2 are not verified: not signed" in problems_text(member)
     assert status_of(member).facts(LATER)["skew_ms"] == -1500
     assert "updates of default from n2 are not verified: not signed" in _missing_on_link(link)
@@ -274,6 +274,6 @@ def test_npm_peers_are_listed_after_the_nodes_and_not_counted(member):
 
 
 def test_a_disk_that_fails_is_a_problem_with_a_hint(member):
-    member.node.durability.fails("state.db: no space left", "free some space")
+    member.node.durability.set_failure("state.db: no space left", "free some space")
     [found] = [each for each in status_of(member).problems(LATER) if each.code == "disk"]
     assert (found.words, found.hint) == ("disk failure: state.db: no space left", "free some space")

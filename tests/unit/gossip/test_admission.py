@@ -28,7 +28,7 @@ def a_gate(*, insecure=False):
 def arrivals(gate):
     """Yield a function that takes a place for a connection from an address, or returns None."""
     with patch.object(admission, "remote_name", str), ExitStack() as stack:
-        yield lambda address: stack.enter_context(gate.place(address))
+        yield lambda address: stack.enter_context(gate.hold_place(address))
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ async def test_when_all_places_are_taken_the_busiest_address_loses_its_oldest():
 async def test_an_address_with_an_accepted_node_gets_more_places():
     limits = {"192.0.2.1": admission.PLACES_PER_SITE, "192.0.2.2": PLACES_PER_ADDRESS}
     with arrivals(gate := a_gate()) as come:
-        gate.let_in(come("192.0.2.1:1"))
+        gate.admit(come("192.0.2.1:1"))
         for address, most in limits.items():
             places = [come(f"{address}:{port}") for port in range(most + 1)]
             assert places.count(None) == 1
@@ -85,9 +85,9 @@ async def test_two_hundred_nodes_behind_one_address_connect_within_seconds(monke
         """Dial with the pauses of `dialer`."""
         stream, _ = trio.testing.memory_stream_pair()
         for failures in itertools.count(1):
-            with gate.place(stream) as place:
-                if place is not None and await gate.enter(stream, place) is not None:
-                    gate.let_in(place)
+            with gate.hold_place(stream) as place:
+                if place is not None and await gate.handshake_incoming(stream, place) is not None:
+                    gate.admit(place)
                     return
             await trio.sleep(rng.uniform(0, min(RETRY_MAX_S, RETRY_FIRST_S * 2**failures)))
 
@@ -118,8 +118,8 @@ async def test_plain_tcp_is_accepted_only_with_insecure(insecure):
     await there.send_all(b"\0\0\0\1x")
     gate = a_gate(insecure=insecure)
     async with here, there:
-        with gate.place(here) as place:
-            entered = await gate.enter(here, place)
+        with gate.hold_place(here) as place:
+            entered = await gate.handshake_incoming(here, place)
         if insecure:
             assert not entered[1].encrypted
             assert await entered[0].receive_some() == b"\0\0\0\1x"

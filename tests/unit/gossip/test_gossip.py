@@ -122,7 +122,7 @@ async def test_a_link_that_was_silent_too_long_takes_no_more_updates():
         await comes_true(lambda: b.value("old") == b"1")  # over a new link
         await comes_true(lambda: link not in b.gossip._open)
         (new,) = b.node.links.values()
-        counted = list(b.gossip.counted())
+        counted = list(b.gossip.traffic_counters())
         assert sum(each.updates_in for each in counted) == before + new.updates_in
         assert sum(each.bytes_in for each in counted) > new.bytes_in
 
@@ -135,9 +135,9 @@ async def test_connections_beyond_the_limit_are_closed_at_once(monkeypatch, capl
         assert await streams[2].receive_some() == b""
         assert "closed: too many connections (at most 2)" in caplog.text
         await streams[0].aclose()
-        await comes_true(lambda: a.gossip._taken == 1)
+        await comes_true(lambda: a.gossip._incoming == 1)
         streams.append(await dial(a.address, insecure=False))
-        await comes_true(lambda: a.gossip._taken == 2)
+        await comes_true(lambda: a.gossip._incoming == 2)
         for stream in streams:
             await stream.aclose()
 
@@ -147,7 +147,7 @@ async def test_connections_beyond_the_limit_are_closed_at_once(monkeypatch, capl
     [
         pytest.param(lambda b: b.node, "peer_clock", id="in what it receives"),
         pytest.param(lambda b: b.node, "cluster_size", id="in what it sends"),
-        pytest.param(lambda b: b.gossip.gate, "enter", id="before the handshake"),
+        pytest.param(lambda b: b.gossip.gate, "handshake_incoming", id="before the handshake"),
     ],
 )
 async def test_a_bug_in_a_link_ends_only_that_link(whose, name, monkeypatch, caplog):

@@ -60,7 +60,7 @@ class Choice(Neighbours):
     def link(self, *nodes, at_s=0.0, **facts):
         for n in nodes:
             self.linked[n] = Neighbour(node_id(n), at_s, **facts)
-            self.came_up(a_link(n))
+            self.on_link_up(a_link(n))
 
     def fails(self, number, now_s):
         self.now_s = now_s
@@ -68,7 +68,7 @@ class Choice(Neighbours):
 
     def loses(self, link, now_s):
         self.now_s = now_s
-        self.went_down(link)
+        self.on_link_down(link)
 
     def fill(self, now_s):
         """Return the members that are dialled because links are missing."""
@@ -192,7 +192,7 @@ def test_now_and_then_any_member_is_dialled_on_trial():
         assert 1 <= len(found) <= 200 / overlay.COLD_INTERVAL_S[0]
         choice.fails(6, 200.0)
         assert choice.is_confined is not seems_dead
-        choice.came_up(a_link(6))
+        choice.on_link_up(a_link(6))
         assert not choice.is_confined
 
 
@@ -272,7 +272,7 @@ def choose(member, nursery, other, *addresses):
     """Let a node that knows one other member choose its links."""
     add_member(member, other, *addresses)
     nursery.start_soon(member.gossip.neighbours.keep_choosing)
-    member.gossip.neighbours.want(2)
+    member.gossip.neighbours.set_links(2)
 
 
 class Patient(Impatient):

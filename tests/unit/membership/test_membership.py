@@ -185,9 +185,9 @@ def test_a_member_that_is_forgotten_or_down_for_long_does_not_count():
     members.publish_verdicts({}, WALL)
     assert members.count(WALL + 1000) == 2
     mark_down(members, 2)
-    members.leap(10_000)  # our clock jumps: that is no time in which it was down
+    members.note_clock_jump(10_000)  # our clock jumps: that is no time in which it was down
     assert [members.count(WALL + ms) for ms in (10_000, 11_000)] == [2, 1]
-    members.leap(-10_000)
+    members.note_clock_jump(-10_000)
     assert members.count(WALL + 1000) == 1
     members.begin(WALL, WALL + 2000)  # nor is the time in which we were away
     assert members.count(WALL + 2000) == 2
@@ -201,10 +201,10 @@ def test_a_killed_node_without_disk_soon_loses_its_row():
     mark_down(members, 2, 3)
     late = WALL + MEMORY_DOWN_MS + ME.max_skew_ms
     assert len(list(members.others(late - 1))) == 2
-    members.forget_ghosts(late - 1)
+    members.forget_diskless(late - 1)
     assert len(members.known) == 2
     assert [member.name for member in members.others(late)] == ["db"]
-    members.forget_ghosts(late)
+    members.forget_diskless(late)
     assert [member.name for member in members.known.values()] == ["db"]
 
 

@@ -112,9 +112,9 @@ def test_late_answers_are_ignored_and_older_peers_get_no_queries():
     one, link = line.nodes[0], line.links[0]
     call = Inquiry(one.queries)
     call.advance(at(0), ids(2))
-    assert one.queries.waits
+    assert one.queries.is_waiting
     del call
-    assert not one.queries.waits
+    assert not one.queries.is_waiting
     line.settle()
     assert line.up
     link.peer = link.peer._replace(features=())
@@ -159,7 +159,7 @@ def test_waiting_writers_share_one_query_to_members_without_a_link():
     one.maintain(at(2))
     assert node_id(3) in inquiries[0].answers, "what was answered still holds"
     assert node_id(3) not in later.answers
-    assert one.queries.waits
+    assert one.queries.is_waiting
     del inquiries, later
     one.maintain(at(3))
-    assert not one.queries.waits, "no writer waits any more"
+    assert not one.queries.is_waiting, "no writer waits any more"

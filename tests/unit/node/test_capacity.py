@@ -11,7 +11,7 @@ from scuttled.node.capacity import Capacity
 
 def test_at_the_limit_writes_are_rejected_and_updates_of_peers_accepted():
     node = a_node(1)
-    node.capacity.most = 100_000
+    node.capacity.max_bytes = 100_000
     for n in range(10):
         write(node, f"k{n}", "x" * 10_000)
     with pytest.raises(StorageError, match=r"write rejected: keys use 10\d.\d kB of 100.0 kB"):

@@ -62,7 +62,7 @@ def test_changes_that_the_journal_can_not_store_wait_for_the_database():
 
 def test_the_database_waits_for_what_is_saved_as_one():
     durability, model, _ = written()
-    with durability.as_one([model.name]):
+    with durability.atomically([model.name]):
         assert (durability.for_journal(), durability.for_database()) == (None, None)
     assert durability.for_journal() is not None
 
@@ -71,12 +71,12 @@ def test_writes_are_refused_while_the_disk_fails():
     durability, _, _ = written()
     durability.note_in_journal(durability.for_journal())
     durability.check_writable()
-    durability.fails("x: no space left")
+    durability.set_failure("x: no space left")
     words = "can't write: x: no space left; reads and gossip continue"
     with pytest.raises(StorageError, match=words):
         durability.check_writable()
     assert not durability.is_settled
-    durability.fails("")
+    durability.set_failure("")
     durability.check_writable()
     assert durability.is_settled
 
@@ -100,7 +100,7 @@ def test_a_clock_that_fell_is_saved_though_a_higher_one_was_being_written():
     in_journal = one.durability.for_journal()
     one.author.begin_life(2)
     hlc.last = now
-    one.durability.hlc_fell()
+    one.durability.note_hlc_lowered()
     one.durability.note_in_journal(in_journal)
     assert one.durability.for_database().hlc == now + HLC_AHEAD_TICKS
 

@@ -123,7 +123,7 @@ def hang_up_what_ended(lines):
     for line in lines:
         for node, link in zip(line.nodes, line.links, strict=True):
             if link.ended is not None and not link._outbox:
-                node.gone(link)
+                node.on_link_down(link)
 
 
 @examples(200)
@@ -170,7 +170,7 @@ def test_refused_updates_of_the_future_are_counted_and_reported_by_name():
     line = linked(one, two)
     write(one, "k", wall_ms=WALL + 90_000)
     line.settle()
-    assert two.future == 1
+    assert two.future_count == 1
     assert two.notices.warnings == [
         "1 updates of n1 in default are stamped 1m 30s ahead of this node's clock (allowed: 1m) "
         "and are applied later"
@@ -242,4 +242,4 @@ def test_refused_updates_are_reported_once_in_a_while():
     for key in "abc":
         write(one, key, wall_ms=WALL + 90_000)
         line.settle()
-    assert (two.future, len(two.notices.warnings)) == (3, 1)
+    assert (two.future_count, len(two.notices.warnings)) == (3, 1)

@@ -22,7 +22,7 @@ class SlowLink:
         self.line = linked(*self.nodes)
         self.meters = [ThroughputMeter(node) for node in self.nodes]
         for meter in self.meters:
-            meter.turn(at(0))
+            meter.end_round(at(0))
         self.flow = self.nodes[0].flow_control.flows["log"]
         self.now_s = 0.0
         self.written = 0
@@ -65,7 +65,7 @@ class SlowLink:
             self.line.deliver(0, now, most=passed)
             self.line.pass_on(1, now=now)
             for meter in self.meters:
-                meter.turn(now)
+                meter.end_round(now)
 
 
 def test_a_wide_link_limits_no_writer_even_while_its_peer_is_stopped():
@@ -113,7 +113,7 @@ def test_a_narrow_link_to_a_peer_that_gets_updates_elsewhere_limits_no_writer():
     exchange = link.line.links[0].exchange
     for _ in range(20):
         if exchange.eager:
-            exchange._be_lazy()
+            exchange._enter_lazy()
         link.run(1, 400)
         assert not link.flow.limited
 
@@ -127,6 +127,6 @@ def test_rates_include_neither_earlier_writes_nor_system_models():
     for second in range(5):
         node.author.begin_life(second + 2)
         node.maintain(at(second))  # which writes its row
-        meter.turn(at(second))
+        meter.end_round(at(second))
     assert set(node.flow_control.flows) <= {"log", "map"}
     assert {flow.total_per_s for flow in node.flow_control.flows.values()} == {0}

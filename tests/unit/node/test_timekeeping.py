@@ -62,21 +62,21 @@ def test_the_future_is_taken_back_when_more_clocks_agree_than_differ(agree, diff
 def test_clocks_measured_before_a_jump_do_not_count():
     """A clock that runs a little fast, or a machine that was asleep, causes no jump."""
     time = ahead()
-    time.look(at(0), 0.0)
+    time.detect_jump(at(0), 0.0)
     note_clocks(time, 3, 0)
-    assert time.look(at(1, WALL - YEAR), 1.0) == -YEAR
+    assert time.detect_jump(at(1, WALL - YEAR), 1.0) == -YEAR
     note_clocks(time, 3, 0, at_s=0.5)  # measured before
     assert may_take_back(time, 1, SLOW_SETTLE_S + 1) == [False, False]
     time = Timekeeping(SKEW_MS)
     for second in range(100):
-        assert time.look(Instant(second / 10, WALL + second * 1010), float(second)) == 0
-    assert time.look(Instant(10, WALL + 3_600_000 + 100 * 1010), 3700.0) == 0
+        assert time.detect_jump(Instant(second / 10, WALL + second * 1010), float(second)) == 0
+    assert time.detect_jump(Instant(10, WALL + 3_600_000 + 100 * 1010), 3700.0) == 0
 
 
 def test_clocks_of_linked_peers_are_measured_again_after_a_jump():
     time, line = Timekeeping(SKEW_MS), linked()
-    time.look(at(0), 0.0)
-    time.look(at(2, WALL + YEAR), 2.0)
+    time.detect_jump(at(0), 0.0)
+    time.detect_jump(at(2, WALL + YEAR), 2.0)
     time.note_links(line.links[:1], at(2))
     assert not time._clocks
     line.settle(at(3))

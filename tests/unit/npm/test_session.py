@@ -128,7 +128,7 @@ def test_a_full_node_takes_deletions_and_later_asks_for_the_rest():
     node = a_node()
     write(node, "large", "x" * 200_000)
     write(node, "small", "x")
-    node.capacity.most = 100_000
+    node.capacity.max_bytes = 100_000
     talk = peer(node, "A", "SYNC", [["new", 1], WALL + 1, "A"], [["small", None], WALL + 2, "A"])
     assert values(default(node)) == {"large": "x" * 200_000}
     assert list(talk.left_out) == ["this node holds as much as storage.max_size allows"]
@@ -136,7 +136,7 @@ def test_a_full_node_takes_deletions_and_later_asks_for_the_rest():
     due_s = talk.due_s()
     assert not talk.wants_to_send(at(due_s)), "it is full"
     assert talk.due_s() == due_s + session.CAPACITY_POLL_S
-    node.capacity.most = 1_000_000
+    node.capacity.max_bytes = 1_000_000
     assert talk.wants_to_send(at(due_s))
     message = "updates again: reconnect to send the updates that were left out"
     with pytest.raises(RemoteProtocolError, match=message):

@@ -46,14 +46,14 @@ def rounds(flow, count, *, over=False):
 )
 def test_an_exchange_divides_the_rates_as_in_the_paper(mine, theirs, expected):
     one, two = (Flow(each.allowed, wanted=each.wanted) for each in (mine, theirs))
-    one.meet(mine, theirs)
-    two.meet(theirs, mine)
+    one.exchange_rates(mine, theirs)
+    two.exchange_rates(theirs, mine)
     assert (one.allowed, two.allowed) == expected
 
 
 def test_by_the_paper_a_rate_falls_by_a_tenth_and_rises_in_equal_steps():
     """A step needs five rounds in a row below the limit, which is never lifted."""
-    flow = Flow(0, laws=PAPER)
+    flow = Flow(0, tuning=PAPER)
     for under, allowed in ((4, 0), (1, 0.2)):
         rounds(flow, under)
         assert flow.allowed == pytest.approx(allowed)
@@ -113,14 +113,14 @@ def test_exchanges_that_cross_each_other_keep_the_sum(start, data):
     for _ in range(data.draw(st.integers(1, 30))):
         if data.draw(st.booleans()) and under_way:
             flow, mine, theirs = under_way.pop(data.draw(st.integers(0, len(under_way) - 1)))
-            flow.meet(mine, theirs)
+            flow.exchange_rates(mine, theirs)
         else:
             a, b = (flows[i] for i in data.draw(pairs))
             ping, pong = a.rates, b.rates
-            b.meet(pong, ping)  # the answer has the rates that b had before
+            b.exchange_rates(pong, ping)  # the answer has the rates that b had before
             under_way.append((a, ping, pong))
     for flow, mine, theirs in under_way:
-        flow.meet(mine, theirs)
+        flow.exchange_rates(mine, theirs)
     total = sum(r.allowed for r in start)
     assert isclose(sum(f.allowed for f in flows), total, rel_tol=1e-6, abs_tol=1e-3)
 
@@ -132,8 +132,8 @@ def settle(flows, capacity_per_s, rng, rounds):
         for flow in flows:  # each one exchanges with another one, as in the paper's experiment
             other = rng.choice([each for each in flows if each is not flow])
             mine, theirs = flow.rates, other.rates
-            flow.meet(mine, theirs)
-            other.meet(theirs, mine)
+            flow.exchange_rates(mine, theirs)
+            other.exchange_rates(theirs, mine)
         total = sum(min(f.allowed, f.wanted) for f in flows)
         sums.append(total)
         for flow in flows:
@@ -164,21 +164,21 @@ def bottleneck(per_s, *, number=1, at_ms=WALL):
 def narrowed(flow, per_s, wrote_per_s, now_s):
     """A round with so many writes, all of them here, in which a bottleneck was reported."""
     flow.note(bottleneck(per_s, at_ms=WALL + int(now_s * 1000)), now_s)
-    flow.turn(wrote_per_s, wrote_per_s, now_s)
+    flow.end_round(wrote_per_s, wrote_per_s, now_s)
 
 
 def test_without_a_bottleneck_there_is_no_limit_and_nothing_to_report():
     flow_control = FlowControl()
     flow = flow_control.flow("log")
     for second in range(100):
-        flow.turn(1e6, 2e6, second)
+        flow.end_round(1e6, 2e6, second)
     assert (flow.per_s, flow_control.active, flow_control.reports(100)) == (inf, False, {})
 
 
 def test_a_node_reduces_its_part_of_what_is_too_much_and_never_to_zero():
     flow = TypeFlow()
     flow.note(bottleneck(100), 1)
-    flow.turn(250, 1_000, 1)
+    flow.end_round(250, 1_000, 1)
     assert flow.per_s == pytest.approx(25)
     flow = TypeFlow()
     narrowed(flow, 0, 1_000, 1)
@@ -212,7 +212,7 @@ def test_an_old_report_is_ignored_however_often_it_comes():
     for second in range(1, int(KNOWN_S)):
         flow.note(bottleneck(5), second)  # as it goes round a ring
         assert bool(flow.bottlenecks(second)) == (second < FRESH_S)
-        flow.turn(1, 1, second)
+        flow.end_round(1, 1, second)
 
 
 def test_the_narrowest_bottleneck_counts_by_the_latest_report_of_each_node():

@@ -8,11 +8,11 @@ from support.scenes import NOW, WALL, a_node, examples, source
 from scuttled.protocol.handshake import (
     SKEWED,
     Channel,
+    PeerCertificate,
     Refusal,
-    Shown,
     check_hello,
     lies_below,
-    replaced,
+    replacement_reason,
     resetting_end,
 )
 from scuttled.protocol.messages import ClockMessage, Code
@@ -113,18 +113,18 @@ def test_only_a_hello_that_fits_is_accepted(theirs, code, error):
 def test_of_two_links_with_one_id_the_node_started_later_must_yield():
     older = MINE._replace(incarnation=b"older...", began_ms=5)
     later = older._replace(incarnation=b"later...", began_ms=6)
-    assert replaced(older, later) == (Code.DUPLICATE, "replaced by another link")
-    assert replaced(older, older)[0] == Code.DUPLICATE
+    assert replacement_reason(older, later) == (Code.DUPLICATE, "replaced by another link")
+    assert replacement_reason(older, older)[0] == Code.DUPLICATE
     at_once = older._replace(incarnation=b"later...")
-    assert replaced(older, at_once)[0] == Code.DUPLICATE, "neither was started later"
-    code, words = replaced(later, older)
+    assert replacement_reason(older, at_once)[0] == Code.DUPLICATE, "neither was started later"
+    code, words = replacement_reason(later, older)
     assert code == Code.TWIN
     assert "two live nodes have the id" in words
 
 
 def test_channels_with_certificates_may_reach_one_node_only_if_these_have_one_key():
     first, renewed, other = (
-        Channel(encrypted=True, certificate=Shown(digest, key))
+        Channel(encrypted=True, certificate=PeerCertificate(digest, key))
         for digest, key in ((b"1", b"key"), (b"2", b"key"), (b"3", b"other key"))
     )
     assert first.may_be(renewed)

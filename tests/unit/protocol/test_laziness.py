@@ -86,7 +86,7 @@ def test_in_a_tree_each_node_receives_an_update_once():
     assert rounds == {link: link.exchange.sessions["default"].round for link in rounds}
     writer = mesh.nodes[0]
     put(default(writer), "in a hurry")
-    writer.hurry(default(writer))
+    writer.replicate_now(default(writer))
     writer.accepted(default(writer))
     mesh.settle()
     end = default(writer).log.end
@@ -142,7 +142,7 @@ def test_a_lazy_link_acknowledges_what_a_slow_disk_has_saved():
     write(there, "k")
     save(there)
     line.pass_on(1, now=at(1))
-    link.exchange._be_lazy()
+    link.exchange._enter_lazy()
     link.next_timer(at(1))
     later = at(1.01 + HAVE_DELAY_S)
     link.tick(later)
@@ -167,7 +167,7 @@ def test_a_lazy_link_waits_longer_if_the_peer_asks_again():
     mesh = a_tree()
     link = next(link for link in mesh.links() if not link.exchange.eager)
     for _ in range(9):
-        link.exchange.take_pace(eager=False)
+        link.exchange.receive_pace(eager=False)
     assert link.exchange._lazy_s == LAZY_S_MAX
     for number in range(30):
         mesh.write(mesh.nodes[0], f"k{number}")

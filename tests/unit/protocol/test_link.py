@@ -179,7 +179,7 @@ def test_an_invalid_update_ends_the_link_and_those_before_it_are_saved():
     with pytest.raises(RemoteProtocolError, match="too short"):
         receive(line, 1, Delta("default", 1, [(source(9), bad)], 1, {source(9): TICKS}))
     assert values(default(two)) == {"k": "v", "good": "v"}
-    assert two.flow_control.came["map"] == 1
+    assert two.flow_control.received["map"] == 1
     assert source(9) not in default(two).clock.copy_times()
     assert not two.durability.is_saved()
     save(two)

@@ -82,7 +82,7 @@ def test_no_update_is_sent_twice_or_sent_back(data):
 def test_one_draw_looks_at_a_bounded_part_of_the_log(monkeypatch):
     monkeypatch.setattr(session, "SCAN_ENTRIES_MAX", 40)
     monkeypatch.setattr("scuttled.replica.arrival_log.SEGMENT_ENTRIES", 8)
-    monkeypatch.setattr("scuttled.replica.arrival_log.TOPS_SOURCES_MAX", 1)  # no segment is skipped
+    monkeypatch.setattr("scuttled.replica.arrival_log.STAMPS_MAX", 1)  # no segment is skipped
     one, two = a_map(1), a_map(2)
     for n in range(160):
         receive(one, record(f"k{n}", n + 1), by=n % 40)

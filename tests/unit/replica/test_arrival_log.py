@@ -43,15 +43,15 @@ def test_segments_that_a_peer_has_are_skipped_unread():
     for segment in log.segments[:-1]:
         segment.records = segment.sources = None
     all_of_it = {A: stamp(10 * SEGMENT_ENTRIES)}
-    assert log.step_over(0, log.end, all_of_it) >= log.end - SEGMENT_ENTRIES
-    assert log.step_over(0, log.end, {A: stamp(3 * SEGMENT_ENTRIES - 1)}) == 2 * SEGMENT_ENTRIES
+    assert log.skip_known(0, log.end, all_of_it) >= log.end - SEGMENT_ENTRIES
+    assert log.skip_known(0, log.end, {A: stamp(3 * SEGMENT_ENTRIES - 1)}) == 2 * SEGMENT_ENTRIES
     log.append(record("new"), A)
     assert len(log.piece(log.end - 1, log.end).records) == 1
     log = ArrivalLog()
     for n in range(SEGMENT_ENTRIES + 1):
         log.append(record("k", n + 1), (A, B)[n % 2])
     theirs = {A: stamp(SEGMENT_ENTRIES - 1), B: stamp(SEGMENT_ENTRIES)}
-    assert log.step_over(0, log.end, theirs) == SEGMENT_ENTRIES, "also with several sources"
+    assert log.skip_known(0, log.end, theirs) == SEGMENT_ENTRIES, "also with several sources"
     assert log.piece(log.end, log.end).records == []
 
 
@@ -71,7 +71,7 @@ class Model(RuleBasedStateMachine):
         super().__init__()
         self.patch = pytest.MonkeyPatch()
         self.patch.setattr(arrival_log, "SEGMENT_ENTRIES", 4)
-        self.patch.setattr(arrival_log, "TOPS_SOURCES_MAX", 2)
+        self.patch.setattr(arrival_log, "STAMPS_MAX", 2)
         self.log = ArrivalLog()
         self.held = {}
         self.end = 0
@@ -117,7 +117,7 @@ class Model(RuleBasedStateMachine):
         known = dict(zip((A, B, C), times, strict=True))
         theirs = {who: stamp(time) for who, time in known.items()}
         missing = [at for at, (_, who) in self.held.items() if at + 1 > known[who]]
-        reached = self.log.step_over(start, stop, theirs)
+        reached = self.log.skip_known(start, stop, theirs)
         assert start <= reached <= stop
         assert not any(start <= at < reached for at in missing)
         assert [at for at, _, _ in self.log.missing(known.items())] == sorted(missing)

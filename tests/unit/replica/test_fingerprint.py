@@ -102,11 +102,11 @@ def test_other_tasks_run_after_each_segment_except_the_last_few():
     model = filled((TOUCHED_MAX + 3) * SEGMENT_ENTRIES + 5)
     job, printed = fingerprint(model, WALL), [0]
     for _ in job:
-        printed.append(sum(segment.printed is not None for segment in model.log.segments))
+        printed.append(sum(segment.hashes is not None for segment in model.log.segments))
         assert printed[-1] - printed[-2] <= 1
     assert len(printed) > 2
-    before = {id(segment): segment.printed for segment in model.log.segments}
+    before = {id(segment): segment.hashes for segment in model.log.segments}
     put(model, "k5000", "new")
     assert list(fingerprint(model, WALL)) == [], "one slice, after one write"
-    again = [s for s in model.log.segments[:-1] if s.printed is not before[id(s)]]
+    again = [s for s in model.log.segments[:-1] if s.hashes is not before[id(s)]]
     assert [segment.first for segment in again] == [SEGMENT_ENTRIES]

@@ -402,11 +402,11 @@ def test_updates_in_flight_to_a_new_node_do_not_restore_deleted_keys():
 def test_updates_of_a_reset_do_not_count_as_writes_here():
     one, two = a_node(1), a_node(2)
     measure = ThroughputMeter(one)
-    measure.turn(at(0))
+    measure.end_round(at(0))
     above(two, *(f"k{n}" for n in range(100)))
     Line(one, two).settle()
-    measure.turn(at(1))
-    measure.turn(at(2))
+    measure.end_round(at(1))
+    measure.end_round(at(2))
     flow = one.flow_control.flows["map"]
     assert flow.wanted < 10
     assert flow.total_per_s <= 101

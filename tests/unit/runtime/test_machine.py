@@ -10,7 +10,7 @@ import pytest
 
 from scuttled.environment import Environment
 from scuttled.runtime import machine
-from scuttled.runtime.machine import machine_marks, memory_limit, own_addresses
+from scuttled.runtime.machine import local_addresses, machine_marks, memory_limit
 from scuttled.transport.streams import has_address
 
 MIB = 1 << 20
@@ -50,7 +50,7 @@ def test_a_machine_is_known_by_its_name_and_network_cards(tmp_path, monkeypatch)
 def test_own_addresses_can_be_dialled_by_other_machines():
     assert "127.0.0.1" in list(machine._ipv4())
     assert not has_address("192.0.2.7")  # of no machine at all
-    for host in own_addresses():
+    for host in local_addresses():
         assert has_address(host)
         assert not ipaddress.ip_address(host).is_loopback
         assert not ipaddress.ip_address(host).is_link_local
@@ -73,7 +73,7 @@ def test_permanent_ipv6_addresses_come_first_and_unusable_ones_are_left_out(tmp_
     monkeypatch.setattr(machine, "_IF_INET6", tmp_path / "if_inet6")
     assert list(machine._ipv6()) == [], "a machine without IPv6 has no such file"
     write(tmp_path / "if_inet6", IF_INET6)
-    found = [host for host in own_addresses() if ":" in host]
+    found = [host for host in local_addresses() if ":" in host]
     assert found == ["2001:db8::1", "2001:db8::99"]
 
 

@@ -284,7 +284,7 @@ async def test_a_timer_that_is_set_again_ticks_only_when_it_is_due(in_turn):
     began_s = trio.current_time()
     timed.due_s += began_s
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(timer.keep, trio.CancelScope())
+        nursery.start_soon(timer.run, trio.CancelScope())
         await trio.sleep(0.5)
         timed.due_s = began_s + 1
         with turn if in_turn else nullcontext():
@@ -302,7 +302,7 @@ async def test_a_link_that_ends_in_a_turn_has_a_second_for_its_last_messages():
     timer = LinkTimer(timed, wakeup, virtual, turn)
     timed.due_s += trio.current_time()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(timer.keep, nursery.cancel_scope)
+        nursery.start_soon(timer.run, nursery.cancel_scope)
         await trio.sleep(0.5)
         with turn:
             timed.ended = End(Code.LEAVING, "", by_peer=False)

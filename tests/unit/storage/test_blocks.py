@@ -10,7 +10,7 @@ from support.stores import RNG, FailingDisk, begun, opened, started
 from scuttled.errors import StorageError
 from scuttled.replica.checkpoint import Updates
 from scuttled.storage import log_tables
-from scuttled.storage.log_tables import BLOCK_BYTES_MAX, divided, pack, unpack
+from scuttled.storage.log_tables import BLOCK_BYTES_MAX, pack, split_by_size, unpack
 
 ONE, TWO = source(1), source(2)
 MORE = [pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40)]
@@ -51,14 +51,14 @@ def test_random_changes_on_a_failing_disk_are_read_as_the_log(seed, tmp_path, mo
     for _ in range(6):
         database = storage._database
         database.db = FailingDisk(database.db, chance)
-        look = database._look
+        look = database._measure_files
 
         def look_at_failing_disk(look=look):
             if rng.random() < 0.1:
                 raise PermissionError("permission denied")
             return look()
 
-        monkeypatch.setattr(database, "_look", look_at_failing_disk)
+        monkeypatch.setattr(database, "_measure_files", look_at_failing_disk)
         for _ in range(20):
             first = rng.randrange(60)
             burst(node, range(first, first + rng.choice((1, 2, 5, 30))), "v" * rng.randrange(90))
@@ -71,7 +71,7 @@ def test_random_changes_on_a_failing_disk_are_read_as_the_log(seed, tmp_path, mo
                     storage.write(batch)
                     node.durability.note_in_database(batch)
         database.db = database.db._db
-        monkeypatch.setattr(database, "_look", look)
+        monkeypatch.setattr(database, "_measure_files", look)
         storage.save(node)
         before = default(node)
         storage, node = restarted(storage, tmp_path)
@@ -102,7 +102,7 @@ def test_a_block_is_rewritten_at_half_its_size_and_deleted_empty(tmp_path):
 
 def test_large_values_have_rows_of_their_own():
     large = [b"x" * BLOCK_BYTES_MAX] * 100
-    parts = list(divided(Updates(range(100), [ONE] * 100, large)))
+    parts = list(split_by_size(Updates(range(100), [ONE] * 100, large)))
     assert all(len(part.records) < log_tables.BLOCK_MIN for part in parts)
     assert [at for part in parts for at in part.positions] == list(range(100))
 

@@ -24,7 +24,7 @@ from scuttled.replica.update import NodeId
 from scuttled.storage import schema
 from scuttled.storage.directory import COMPANIONS, FILE, IDENTITY, LOCK, Directory, Identity
 from scuttled.storage.errors import Damaged, DiskError
-from scuttled.storage.storage import RANDOM_LIFE, Begun
+from scuttled.storage.storage import RANDOM_LIFE, StartResult
 from scuttled.transport import keys
 
 SCHEMA_1 = """
@@ -79,7 +79,7 @@ def test_a_database_of_schema_1_is_upgraded_even_after_a_kill(tmp_path, monkeypa
     db.close()
     for name in ("state", "killed"):
         storage = Store(tmp_path / name)
-        assert storage.begin("boot", RNG.getrandbits) == Begun(Identity(ME.node_id, 3), [])
+        assert storage.begin("boot", RNG.getrandbits) == StartResult(Identity(ME.node_id, 3), [])
         node = begun(storage)
         assert state(default(node)) == state(default(before))
         write(node, "more")

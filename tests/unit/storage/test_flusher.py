@@ -31,7 +31,7 @@ class Jumping(Environment):
     def worker(self, wake):
         return VirtualWorker(wake, lambda: self.journal_s)
 
-    async def beside(self, work, *args):
+    async def run_blocking(self, work, *args):
         await trio.lowlevel.checkpoint()
         return work(*args)
 
@@ -93,9 +93,9 @@ async def test_a_locked_database_delays_no_writer(tmp_path, monkeypatch):
             assert "database is locked" in node.durability.delay
             patch.setattr("scuttled.storage.flusher.JOURNAL_MAX", 1)
             await trio.sleep(2)
-            assert "database is locked" in node.durability.failing, "the journal is too long"
+            assert "database is locked" in node.durability.failure, "the journal is too long"
         await trio.sleep(3)
-        assert (node.durability.delay, node.durability.failing) == ("", "")
+        assert (node.durability.delay, node.durability.failure) == ("", "")
         assert flusher.storage.journal.bytes == 0
 
 
@@ -105,7 +105,7 @@ async def test_writes_are_rejected_if_journal_and_database_fail(tmp_path, monkey
     async with running(tmp_path) as (node, _):
         write(node, "k")
         await trio.sleep(2)
-    assert "database is locked" in node.durability.failing
+    assert "database is locked" in node.durability.failure
 
 
 async def test_what_the_journal_does_not_take_goes_to_the_database(tmp_path, monkeypatch):
@@ -117,7 +117,7 @@ async def test_what_the_journal_does_not_take_goes_to_the_database(tmp_path, mon
             write(node, "k")
             await trio.sleep(0.1)
             assert (log.storage.on_disk.end, log.storage.in_database.end) == (1, 1)
-            assert not node.durability.failing
+            assert not node.durability.failure
         write(node, "j")
         await trio.sleep(0.1)
         assert (log.storage.on_disk.end, log.storage.in_database.end) == (2, 1)
@@ -129,7 +129,7 @@ async def test_a_database_that_has_to_wait_is_looked_at_once_a_second(tmp_path, 
         await trio.sleep(1.1)
         looks = Mock(side_effect=[None] * 10)
         monkeypatch.setattr(Storage, "check_files", looks)
-        with node.durability.as_one(["other"]):
+        with node.durability.atomically(["other"]):
             node.author.begin_life(2)
             write(node, "k")
             await trio.sleep(5)
@@ -143,7 +143,7 @@ async def test_a_damaged_database_is_replaced_once_in_ten_seconds(tmp_path, monk
         for expected in (1, 2):
             await trio.sleep(0.95 * REPLACE_INTERVAL_S)
             assert len([*tmp_path.glob("scuttled.db.damaged-*Z")]) == expected
-            assert node.durability.failing
+            assert node.durability.failure
 
 
 async def test_a_full_disk_accepts_only_deletions(tmp_path, monkeypatch):
@@ -173,13 +173,13 @@ async def test_nothing_unsaved_is_shown_without_a_mark_on_disk(tmp_path, monkeyp
                 mark_fails.setattr(Storage, "mark", raises(DiskError, "read-only file system"))
                 write(node, "k")
                 await trio.sleep(1)
-                assert node.durability.failing == "x: no space left on device"
+                assert node.durability.failure == "x: no space left on device"
                 assert (node.durability.relays_unsaved, log.visible, log.end) == (False, 0, 1)
             await trio.sleep(1.5)
             assert (node.durability.relays_unsaved, log.visible, log.durable) == (True, 1, 0)
             assert flusher.storage.marked
         await trio.sleep(1.5)
-        assert node.durability.failing == ""
+        assert node.durability.failure == ""
         assert (node.durability.relays_unsaved, log.durable) == (False, 1)
         assert not flusher.storage.marked
     for message in ("writes are rejected", "the disk accepts writes again"):

@@ -11,7 +11,7 @@ from support.stores import ME, RNG, Store, opened
 from scuttled.errors import StorageError
 from scuttled.replica.update import make_source
 from scuttled.storage.directory import FILE, LOCK, Directory, Identity
-from scuttled.storage.storage import RANDOM_LIFE, Begun, another_life
+from scuttled.storage.storage import RANDOM_LIFE, StartResult, another_life
 
 
 def run(directory, boot="boot", *, stop=Store.close, **more):
@@ -54,7 +54,7 @@ def test_a_lost_identity_file_is_restored_from_the_database(tmp_path, left):
     (tmp_path / "identity").unlink()
     if left is not None:
         (tmp_path / "identity").write_bytes(left)
-    assert run(tmp_path) == Begun(before.identity, [])
+    assert run(tmp_path) == StartResult(before.identity, [])
     assert before.identity.node_id.hex() in (tmp_path / "identity").read_text()
 
 
@@ -91,7 +91,7 @@ def test_of_two_lives_the_later_counts_and_each_leaves_room(tmp_path):
 
 
 def test_no_new_life_begins_after_a_move_a_restart_or_a_failed_start(tmp_path):
-    before = Begun(run(tmp_path / "state").identity, [])
+    before = StartResult(run(tmp_path / "state").identity, [])
     assert run(tmp_path / "state", stop=Store.kill) == before
     (tmp_path / "state").rename(tmp_path / "moved")
     assert run(tmp_path / "moved") == before
@@ -102,7 +102,7 @@ def test_no_new_life_begins_after_a_move_a_restart_or_a_failed_start(tmp_path):
         run(tmp_path)
     Store.open[0].close()
     (tmp_path / "identity.new").rmdir()
-    assert run(tmp_path) == Begun(before.identity, [])
+    assert run(tmp_path) == StartResult(before.identity, [])
 
 
 def test_each_copy_begins_its_own_life(tmp_path):
@@ -116,9 +116,9 @@ def test_each_copy_begins_its_own_life(tmp_path):
         manual = passage(DOCS / "machines.md", "warning the state directory was copied")
         assert shows(manual, f"warning {warning}")
         lives.add(copy.identity.life)
-        assert run(tmp_path / name) == Begun(copy.identity, [])
+        assert run(tmp_path / name) == StartResult(copy.identity, [])
     assert len(lives) == 3
-    assert run(tmp_path / "state") == Begun(before.identity, [])
+    assert run(tmp_path / "state") == StartResult(before.identity, [])
 
 
 @pytest.mark.parametrize("restored", ["all files in place", "the database"])
@@ -138,15 +138,17 @@ def test_a_cloned_machine_begins_a_new_life(tmp_path):
     card = "52:54:00:00:00:01"
     image = run(tmp_path, "1", marks=("image", card))
     more_cards = run(tmp_path, "2", marks=("image", card, "52:54:00:00:00:02"))
-    assert more_cards == Begun(image.identity, [])
+    assert more_cards == StartResult(image.identity, [])
     renamed = run(tmp_path, "3", marks=("web1", card))
     assert is_new_life(renamed, image)
     assert "may be a clone" in renamed.warnings[0]
     unnamed = run(tmp_path, "3", marks=("localhost", card))
-    assert unnamed == Begun(renamed.identity, []), "it has not been given its name yet"
+    assert unnamed == StartResult(renamed.identity, []), "it has not been given its name yet"
     other_card = run(tmp_path, "4", marks=("web1", "52:54:00:00:00:03"))
     assert is_new_life(other_card, renamed)
-    assert run(tmp_path, "5", marks=("web1",)) == Begun(other_card.identity, []), "nothing differs"
+    assert run(tmp_path, "5", marks=("web1",)) == StartResult(other_card.identity, []), (
+        "nothing differs"
+    )
 
 
 def test_another_disk_in_the_same_boot_is_a_clone(tmp_path, monkeypatch):
@@ -174,14 +176,14 @@ def test_a_run_that_was_marked_to_its_end_is_followed_by_a_new_life(tmp_path):
         storage.close()
 
     before = run(tmp_path, stop=marked_for_a_while)
-    assert run(tmp_path, stop=marked_to_the_end) == Begun(before.identity, [])
+    assert run(tmp_path, stop=marked_to_the_end) == StartResult(before.identity, [])
     after = run(tmp_path)
     assert is_new_life(after, before)
     assert "sent updates that it could not save" in after.warnings[0]
-    assert run(tmp_path, stop=marked_to_the_end) == Begun(after.identity, [])
+    assert run(tmp_path, stop=marked_to_the_end) == StartResult(after.identity, [])
     lock = tmp_path / LOCK
     assert b"!" in lock.read_bytes()
     lock.write_bytes(lock.read_bytes().replace(b"!", b"-"))
     last = run(tmp_path)
     assert is_new_life(last, after), "to lose the mark changes the lock, which the database knows"
-    assert run(tmp_path) == Begun(last.identity, [])
+    assert run(tmp_path) == StartResult(last.identity, [])

@@ -8,7 +8,7 @@ from support.sockets import NOWHERE, on_sockets, socket_pair
 
 from scuttled.errors import CantCreate, ConfigError
 from scuttled.protocol.handshake import Ends
-from scuttled.runtime.machine import own_addresses
+from scuttled.runtime.machine import local_addresses
 from scuttled.transport import streams
 from scuttled.transport.streams import bound_address, dial, ends_of, look_up, open_listeners
 
@@ -71,7 +71,7 @@ async def test_addresses_that_are_in_use_closed_or_foreign_are_errors():
 
 
 async def test_plain_tcp_beyond_loopback_needs_insecure():
-    hosts = [host for host in own_addresses() if ":" not in host]
+    hosts = [host for host in local_addresses() if ":" not in host]
     if not hosts:
         pytest.skip("this machine has no address beyond loopback")
     listener, *_ = await open_listeners(f"{hosts[0]}:0")

@@ -53,7 +53,7 @@ async def meet(listener, dialer):
 
 async def test_each_end_learns_the_key_of_the_other_even_if_it_was_renewed_during_a_reload():
     renewed = Credentials(ONE)
-    adopt = renewed.adopting(None)
+    adopt = renewed.prepare_switch(None)
     renewed.renew(TWO)
     adopt()
     here, there = await meet(Credentials(ONE), renewed)

@@ -91,7 +91,7 @@ def kept_in(files):
 
 def given_out(uses=1, keep=None, key=b""):
     invitations = Invitations(keep, key=key)
-    invitations.give(SECRET, uses, NOW + HOUR, NOW)
+    invitations.issue(SECRET, uses, NOW + HOUR, NOW)
     return invitations
 
 
@@ -152,10 +152,10 @@ def test_what_can_not_be_saved_is_undone():
     files = Files(error=StorageError("the disk is full"))
     invitations = Invitations(kept_in(files))
     with pytest.raises(StorageError):
-        invitations.give(SECRET, 1, NOW + HOUR, NOW).result(0)
+        invitations.issue(SECRET, 1, NOW + HOUR, NOW).result(0)
     assert "this node did not issue that invitation" in refusal(invitations, SECRET, KEY)
     files.error = None
-    invitations.give(SECRET, 1, NOW + HOUR, NOW)
+    invitations.issue(SECRET, 1, NOW + HOUR, NOW)
     files.later = True
     used = invitations.redeem(SECRET, KEY, NOW)
     assert invitations.redeem(SECRET, KEY, NOW) is used, "a second attempt waits, too"
@@ -174,14 +174,14 @@ def test_the_number_of_invitations_is_limited_without_used_and_old_ones(monkeypa
     monkeypatch.setattr(module, "OPEN_MAX", 5)
     invitations = Invitations()
     for number in range(5):
-        invitations.give(number.to_bytes(16, "big"), 1, NOW + HOUR, NOW)
+        invitations.issue(number.to_bytes(16, "big"), 1, NOW + HOUR, NOW)
     with pytest.raises(Refused, match=r"too many open invitations \(at most 5\)"):
-        invitations.give(SECRET, 1, NOW + HOUR, NOW)
+        invitations.issue(SECRET, 1, NOW + HOUR, NOW)
     invitations.redeem(bytes(16), KEY, NOW)
-    invitations.give(SECRET, 1, NOW + HOUR, NOW)
+    invitations.issue(SECRET, 1, NOW + HOUR, NOW)
     invitations.redeem(SECRET, KEY, NOW)
     later = NOW + HOUR + module.REMEMBERED_MS + 1
-    invitations.give(SECOND, 1, later + HOUR, later)
+    invitations.issue(SECOND, 1, later + HOUR, later)
     assert "this node did not issue that invitation" in refusal(invitations, SECRET, OTHER, later)
 
 
@@ -195,7 +195,7 @@ def test_a_member_is_remembered_only_if_its_invitation_was_valid():
     invitations.note_shown(SECRET, OTHER, NOW)
     assert invitations.keys(ADMITTED) == [OTHER]
     invitations.redeem(SECRET, KEY, NOW)
-    invitations.give(SECOND, 1, NOW + 2 * module.REMEMBERED_MS, NOW + 2 * module.REMEMBERED_MS)
+    invitations.issue(SECOND, 1, NOW + 2 * module.REMEMBERED_MS, NOW + 2 * module.REMEMBERED_MS)
     assert "this node did not issue" in refusal(invitations, SECRET, KEY)
     assert (
         invitations.keys(ADMITTED)

@@ -15,7 +15,7 @@ from scuttled.errors import RemoteProtocolError, StorageError
 from scuttled.membership.membership import NodeSettings
 from scuttled.node.node import Node
 from scuttled.protocol.codec import encode
-from scuttled.protocol.handshake import Channel, Refusal, Shown
+from scuttled.protocol.handshake import Channel, PeerCertificate, Refusal
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import PROBE, Code, Join, Proof
 from scuttled.replica.change import BYTES, DELETED, JSON, make_change
@@ -180,7 +180,7 @@ def test_a_pinned_inviter_may_come_in_unless_its_cluster_expelled_it():
 
 def certified(node, **changes):
     """Return the channel of a node that has shown a certificate, and signed it."""
-    shown = Shown(b"d" * 32, DIGEST)._replace(**changes)
+    shown = PeerCertificate(b"d" * 32, DIGEST)._replace(**changes)
     return Channel(encrypted=True, key=node.key, certificate=shown)
 
 
@@ -241,7 +241,7 @@ def test_a_probe_of_a_node_with_a_certificate_finds_out_who_it_is():
             here.node,
             dialled=dialled,
             now=NOW,
-            channel=Channel(True, certificate=Shown(there, there), own_certificate=own),
+            channel=Channel(True, certificate=PeerCertificate(there, there), own_certificate=own),
             purpose=PROBE if dialled else "",
         )
         for here, dialled, own, there in ((a, "b", *digests), (b, "", *digests[::-1]))
@@ -264,13 +264,13 @@ def reborn(was, kept):
 def inviting(node, files):
     """Issue an invitation for one use."""
     invitations = node.node.trust.invitations = Invitations(key=node.key)
-    invitations.give(SECRET, 1, WALL + 1000, WALL)
+    invitations.issue(SECRET, 1, WALL + 1000, WALL)
     invitations._save_file = partial(files.save, "invitations")
     return invitations
 
 
 def let_in(node, other):
-    finished(node.node.gate.let_in(channel_of(other), hello(other), SECRET, NOW))
+    finished(node.node.gate.handle_invitation(channel_of(other), hello(other), SECRET, NOW))
 
 
 def test_admissions_and_expulsions_survive_a_power_cut():
@@ -311,7 +311,7 @@ def test_a_node_with_an_unusable_certificate_uses_up_no_invitation():
         ({"fault": "it expired"}, Code.CERTIFICATE, "it expired"),
         ({}, Code.EXPELLED, "n2 was expelled"),
     ):
-        letting = a.node.gate.let_in(certified(b, **changes), hello(b), SECRET, NOW)
+        letting = a.node.gate.handle_invitation(certified(b, **changes), hello(b), SECRET, NOW)
         refusal(code, words, finished, letting)
     assert (a.members(), invitations.count(WALL)) == (keys(a), 1)
 
