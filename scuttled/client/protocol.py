@@ -162,11 +162,12 @@ class Conversation:
         Raises DataError, without adding anything, if the request is too large or the protocol
         cannot express a field.
         """
-        dropped = self._dropped()
-        for other in dropped:  # all of them first, since `cancel` calls this method
-            del self._owners[other]
-        for other in dropped:
-            self.cancel(other)
+        if self._owners:
+            dropped = self._dropped()
+            for other in dropped:  # all of them first, since `cancel` calls this method
+                del self._owners[other]
+            for other in dropped:
+                self.cancel(other)
         number = self._last_number + 1
         if timeout_s is None or op not in _WRITES:
             message = {"id": number, "op": op, **fields}
@@ -214,15 +215,15 @@ class Conversation:
         the whole connection. The connection must then be closed.
         """
         unread = self._unread
-        heard = []
+        numbers = []
         for message in self._frames.feed(data):
             number = message.get("id")
             if type(number) is int and (messages := unread.get(number)) is not None:
                 messages.append(message)
-                heard.append(number)
+                numbers.append(number)
             elif number is None or number == _HELLO:
                 self._handle(message)
-        return heard
+        return numbers
 
     def _handle(self, message: Message) -> None:
         """Handle the reply to the greeting, or an error that belongs to no request."""

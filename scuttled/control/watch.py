@@ -23,7 +23,7 @@ that moment covers.
 import json
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import eq, methodcaller
 from typing import Any, NamedTuple
@@ -338,12 +338,12 @@ class Watch(Stream):
         else:
             self._leading_rows.append(live_row(self._cursor()))
 
-    def _models(self) -> Iterator[Scuttlebutt]:
+    def _models(self) -> Sequence[Scuttlebutt]:
         """Return the models that this watch reads and that exist."""
         if not self._model_name:
             return self.node.user_models()
         named = self.node.models.get(self._model_name)
-        return iter(() if named is None else (named,))
+        return () if named is None else (named,)
 
     def _end(self, model: Scuttlebutt) -> int:
         """Return the position in the log up to which this watch may read."""
