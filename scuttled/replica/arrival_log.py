@@ -61,7 +61,8 @@ class Segment:
     """The entries at positions from `first` up to, but not including, `end`."""
 
     __slots__ = (
-        "end", "first", "hashes", "live", "newest_stamps", "positions", "records", "sources",
+        "end", "first", "hashes", "is_shared", "live", "newest_stamps", "positions", "records",
+        "sources",
     )  # fmt: skip
 
     def __init__(self, first: int) -> None:
@@ -76,6 +77,20 @@ class Segment:
         self.newest_stamps: dict[Source, Stamp] = {}
         # The hashes of the entries. They are valid while their `live` equals that of the segment.
         self.hashes: SegmentHashes | None = None
+        # True if a snapshot may hold the lists. They are then replaced instead of changed.
+        self.is_shared = False
+
+    def all_positions(self) -> "list[int] | range":
+        """Return the position of each item of the lists."""
+        return range(self.first, self.end) if self.positions is None else self.positions
+
+    def make_hole(self, index: int) -> None:
+        """Remove the record at that index of the lists."""
+        if self.is_shared:
+            self.records = self.records.copy()
+            self.is_shared = False
+        self.records[index] = None
+        self.live -= 1
 
     def index(self, position: int) -> int:
         """Return the index of `position` in the lists, or of the first entry after it."""
@@ -85,7 +100,7 @@ class Segment:
 
     def squeeze(self) -> None:
         """Remove the holes. Entries keep their positions."""
-        positions = range(self.first, self.end) if self.positions is None else self.positions
+        positions = self.all_positions()
         kept = [
             (at, record, source)
             for at, record, source in zip(positions, self.records, self.sources, strict=True)
@@ -96,7 +111,7 @@ class Segment:
         self.sources = [source for _, _, source in kept]
 
     def join(self, other: "Segment") -> None:
-        """Append the entries of the next segment. Both segments must have been squeezed."""
+        """Append the entries of the next segment. Both must have just been squeezed."""
         assert self.positions is not None
         assert other.positions is not None
         self.positions += other.positions
@@ -220,8 +235,7 @@ class ArrivalLog:
         segment, at = self._find(position)
         if self.removed is not None and (record := segment.records[at]) is not None:
             self.removed.append((record, segment.sources[at]))
-        segment.records[at] = None
-        segment.live -= 1
+        segment.make_hole(at)
         self.live -= 1
         if segment is not self.tail and segment.live * 4 < len(segment.records):
             self._squeeze(segment)
@@ -230,12 +244,11 @@ class ArrivalLog:
         """Turn all entries of a lower rank into holes, six times as fast as one by one."""
         storage = self.storage
         for segment in tuple(self.segments):
-            positions = segment.positions or range(segment.first, segment.end)
+            positions = segment.all_positions()
             records = segment.records
             for at, (record, source) in enumerate(zip(records, segment.sources, strict=True)):
                 if record is not None and (record[:STAMP_BYTES], source) < rank:
-                    records[at] = None
-                    segment.live -= 1
+                    segment.make_hole(at)
                     self.live -= 1
                     if storage.stored and positions[at] < storage.taken:
                         storage.freed.append(positions[at])
@@ -280,12 +293,16 @@ class ArrivalLog:
     def snapshot(self, start: int = 0) -> list[LogSlice]:
         """Return the log from `start` to its end, as pieces that do not change with it.
 
-        This takes some 10 ms for a million entries.
+        Full segments are shared until they change: to copy a million entries would take 50 ms.
         """
         pieces = []
-        while start < self.end:
-            pieces.append(self.piece(start, self.end))
-            start = pieces[-1].next
+        for segment in self.segments[max(bisect_right(self._firsts, start) - 1, 0) :]:
+            if start <= segment.first and segment is not self.tail:
+                segment.is_shared = True
+                positions = segment.all_positions()
+                pieces.append(LogSlice(segment.records, segment.sources, positions, segment.end))
+            elif (begin := max(start, segment.first)) < segment.end:
+                pieces.append(self.piece(begin, segment.end))
         return pieces
 
     def piece(self, cursor: int, stop: int) -> LogSlice:

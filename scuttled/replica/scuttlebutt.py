@@ -67,7 +67,9 @@ class DiscardedState(NamedTuple):
         """Free about `count` updates. Returns False once everything is freed."""
         del self.segments[-max(count // SEGMENT_ENTRIES, 1) :]
         for held in self.dicts:
-            for _ in range(min(count, len(held))):
+            share = min(count, len(held))
+            count -= share
+            for _ in range(share):
                 held.popitem()
         return bool(self.segments) or any(self.dicts)
 

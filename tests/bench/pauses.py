@@ -67,7 +67,7 @@ def measure(n, a, b, c):
         with probed(f"verify, {round_} time", a, b):
             found = a.ask("verify", wait_ms=60_000)["findings"]
         assert {finding["state"] for finding in found} <= {"same", "behind"}, found
-    with probed("writes, checkpoints", a), a.client() as client:
+    with probed("writes, checkpoints", a, b), a.client() as client:
         for _ in client.pipeline(small_loads(n)):
             pass
     c.wait("--synced")

@@ -494,10 +494,10 @@ def test_of_many_reports_the_latest_are_kept():
 
 def test_a_discarded_state_is_freed_in_parts():
     replaced = ReplacedStates()
-    held = dict.fromkeys(range(2 * FREED_PER_CALL + 1))
-    replaced.discarded.append(DiscardedState([held], []))
+    held = [dict.fromkeys(range(FREED_PER_CALL // 2 + 1)) for _ in range(4)]
+    replaced.discarded.append(DiscardedState(held, []))
     replaced.free_some()
-    assert len(held) == FREED_PER_CALL + 1
+    assert sum(map(len, held)) == FREED_PER_CALL + 4
     replaced.free_some()
     replaced.free_some()
-    assert (held, replaced.discarded) == ({}, [])
+    assert (held, replaced.discarded) == ([{}] * 4, [])

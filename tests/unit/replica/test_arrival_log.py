@@ -75,6 +75,7 @@ class Model(RuleBasedStateMachine):
         self.log = ArrivalLog()
         self.held = {}
         self.end = 0
+        self.snapshots = []  # each with the entries that it had when it was taken
 
     def teardown(self):
         self.patch.undo()
@@ -111,7 +112,7 @@ class Model(RuleBasedStateMachine):
         self.end = self.log.end
 
     @rule(data=st.data(), times=st.tuples(*[st.integers(0, 40)] * 3))
-    def step_over(self, data, times):
+    def skip_known(self, data, times):
         start = data.draw(st.integers(0, self.end))
         stop = data.draw(st.integers(start, self.end))
         known = dict(zip((A, B, C), times, strict=True))
@@ -139,6 +140,17 @@ class Model(RuleBasedStateMachine):
         assert piece.next <= max(start, stop)
         assert all(at in piece.positions for at in self.held if start <= at < piece.next)
         assert all(start <= at < stop for at in piece.positions)
+
+    @rule(data=st.data())
+    def snapshot(self, data):
+        start = data.draw(st.integers(0, self.end))
+        self.snapshots.append((self.log.snapshot(start), entries(self.log, start)))
+
+    @invariant()
+    def snapshots_do_not_change(self):
+        for pieces, expected in self.snapshots:
+            rows = [zip(p.positions, p.records, p.sources, strict=True) for p in pieces]
+            assert [row for some in rows for row in some if row[1] is not None] == expected
 
     @invariant()
     def all_is_there(self):
