@@ -46,12 +46,11 @@ KEY_BYTES_MAX = 4096  # docs/control.md; for callers that can name the line with
 VALUE_BYTES_MAX = 524_288
 
 _WINDOW = 256  # requests in flight in a pipeline; the daemon processes them together
-BATCHES = 8  # requests in flight if each has many keys; after an interruption their fate is unknown
+BATCHES = 8  # requests in flight if each has many keys; an interruption leaves them in doubt
 _BURST_BYTES = 64 << 10  # maximum size of a write in a pipeline
 _SLOW_S = 0.001  # if an iterable takes longer to yield a request, earlier ones are sent meanwhile
-_LOCK_WAIT_S = (
-    0.05  # how long a request waits for another thread's before it opens a new connection
-)
+# How long a request waits for another thread's, before it opens a new connection.
+_LOCK_WAIT_S = 0.05
 
 
 def socket_paths(explicit: str | None, environ: Mapping[str, str]) -> list[str]:
@@ -166,8 +165,8 @@ class Client:
     @property
     def namesakes(self) -> frozenset[str]:
         """Names that more than one member of the cluster has, according to the first reply."""
-        found = self.daemon.get("namesakes")
-        return frozenset(found) if isinstance(found, list) else frozenset()
+        names = self.daemon.get("namesakes")
+        return frozenset(names) if isinstance(names, list) else frozenset()
 
     def request(self, op: str, *, wait_s: float | None = -1.0, **fields: object) -> Fields:
         """Send a request and wait for the reply. Returns its `ok` map.
@@ -217,10 +216,10 @@ class Client:
             except Unavailable:
                 pass  # raised again when the replies are read
 
-        def answers(rest: int) -> Iterator[Fields]:
-            """Send what was asked, and wait for replies until only `rest` are missing."""
+        def answers(max_pending: int) -> Iterator[Fields]:
+            """Send what was asked, and wait for replies until only `max_pending` are missing."""
             send()
-            while len(waiting) > rest:
+            while len(waiting) > max_pending:
                 with connection.locked():
                     answer = connection.answer(waiting[0], self.timeout_s)
                 waiting.popleft()
@@ -242,9 +241,8 @@ class Client:
                 asked_s = time.monotonic()
             yield from answers(0)
         finally:
-            if (
-                connection.conversation.outgoing
-            ):  # requests before one that failed are still carried out
+            # Requests before one that failed are still carried out.
+            if connection.conversation.outgoing:
                 send()
             for number in waiting:
                 connection.conversation.forget(number)
@@ -282,10 +280,10 @@ class Client:
     def get(self, key: str, default: "Any" = None, *, model: str = "default") -> "Any":
         """Return the value of a key in its original type, or `default` if it does not exist."""
         try:
-            found = self.request("get", model=model, key=key)
+            reply = self.request("get", model=model, key=key)
         except Refused:
             return default
-        return verbs.unpacked(found["kind"], found["value"])
+        return verbs.unpacked(reply["kind"], reply["value"])
 
     def delete(self, *keys: str, model: str = "default") -> int:
         """Delete keys. Returns how many existed. Raises Refused if there is no such model.
@@ -294,7 +292,7 @@ class Client:
         """
         requests = (("del", {"model": model, "keys": part}) for part in verbs.in_parts(keys))
         with self._locked_connection():
-            return sum(done["count"] for done in self.pipeline(requests, window=BATCHES))
+            return sum(reply["count"] for reply in self.pipeline(requests, window=BATCHES))
 
     def keys(self, pattern: str = "", *, model: str = "default") -> list[str]:
         """Return the matching keys, sorted. `svc/` is a prefix, `db?/*` a glob, and "" all keys."""
@@ -343,13 +341,14 @@ class Client:
         try:
             sock = dial(self.path, self.timeout_s)
         except OSError as error:
-            why = unreachable([(self.path, error)])
-            raise type(why)(f"daemon closed the connection; {why.message}", hint=why.hint) from None
+            failure = unreachable([(self.path, error)])
+            message = f"daemon closed the connection; {failure.message}"
+            raise type(failure)(message, hint=failure.hint) from None
         connection = BlockingConnection(sock, self.path)
         self._connections.add(connection)
-        before = self._connection  # may be a new one of another thread by now
+        previous = self._connection  # may be a new one of another thread by now
         self._connection = connection
-        before.retire()
+        previous.retire()
         if self.is_closed:  # by another thread, before it could see this connection
             self.interrupt()
         return connection.locked()
@@ -398,18 +397,18 @@ class Stream:
         Returns None if the stream was closed. Without `waits`, also returns None if no part has
         arrived yet.
         """
-        talk = self._conversation
+        conversation = self._conversation
         try:
             while self.running() and not self.buffered():
                 with self._connection.locked() as connection:
                     if self.buffered():  # another thread has received it
                         break
                     # A live stream may be silent for long, but the greeting must come in time.
-                    is_patient = self._is_live and talk.daemon
-                    timeout_s = None if is_patient else self._timeout_s
+                    may_idle = self._is_live and conversation.daemon
+                    timeout_s = None if may_idle else self._timeout_s
                     if not connection.fetch(timeout_s, waits=waits) and not waits:
                         return None
-            part = talk.part(self._number)
+            part = conversation.part(self._number)
         except ScuttledError:
             self.forget()
             if self._is_closed:

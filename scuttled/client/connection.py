@@ -22,7 +22,7 @@ TYPE_CHECKING = False  # as in `typing`, which is slow to import
 if TYPE_CHECKING:
     from typing import Self
 
-SYSTEM_SOCKET = "/run/scuttled/control.sock"  # that of the service
+SYSTEM_SOCKET = "/run/scuttled/control.sock"  # the socket of the system service
 UNITS = [  # places of its systemd unit
     f"{top}/systemd/system/scuttled.service"
     for top in ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib")
@@ -32,7 +32,7 @@ BACKLOG_PAUSE_S = 0.01  # pause between attempts to connect while the daemon's b
 _RECEIVE_BYTES = 256 << 10
 _POLL_MS_MAX = 2**31 - 1  # 24 days
 _SEND_FLAGS = getattr(socket, "MSG_NOSIGNAL", 0)
-_WHY = {
+_REASONS = {
     errno.ENOENT: "absent",
     errno.ENOTDIR: "absent",
     errno.ECONNREFUSED: "connection refused",
@@ -79,8 +79,10 @@ def unreachable(tried: list[tuple[str, OSError]]) -> ScuttledError:
 
     Missing permission for a socket is reported before absent ones.
     """
-    whys = [f"{path} ({_WHY.get(error.errno or 0, error.strerror)})" for path, error in tried]
-    message = f"daemon not reachable: tried {', '.join(whys)}"
+    attempts = [
+        f"{path} ({_REASONS.get(error.errno or 0, error.strerror)})" for path, error in tried
+    ]
+    message = f"daemon not reachable: tried {', '.join(attempts)}"
     seen = {error.errno for _, error in tried}
     denied = {errno.EACCES, errno.EPERM}
     if seen & denied:
@@ -161,41 +163,41 @@ class Connection:
         if is_closed:
             while self.receive():
                 pass  # one of the last replies may explain why the daemon closed the connection
-            why = "daemon closed the connection during a request"
-            self.abort(Unavailable(why, hint="scuttled doctor"))
+            reason = "daemon closed the connection during a request"
+            self.abort(Unavailable(reason, hint="scuttled doctor"))
 
     def receive(self) -> bool:
         """Assign the data that has arrived to its requests. Returns False if there was none."""
         if self._is_busy or self.abort_reason is not None:
             return False
-        has_come = False
-        why: ScuttledError | None = None
+        received = False
+        reason: ScuttledError | None = None
         self._is_busy = True
         try:
             data = self._sock.recv(_RECEIVE_BYTES)
             if not data:
                 raise ConnectionResetError
             self.notify(self.conversation.receive(data))
-            has_come = True
+            received = True
         except BlockingIOError:
             pass
         except OSError:
             message = f"daemon closed the connection to {self._path}"
-            why = Unavailable(message, hint="scuttled doctor")
+            reason = Unavailable(message, hint="scuttled doctor")
         except ScuttledError as error:  # invalid data, or an error of the whole connection
-            why = error
+            reason = error
         self._is_busy = False
-        if why is not None:
-            self.abort(why)
-        return has_come
+        if reason is not None:
+            self.abort(reason)
+        return received
 
     def notify(self, numbers: list[int]) -> None:
         """Called with the numbers of the requests for which messages have arrived."""
 
-    def abort(self, why: ScuttledError) -> None:
+    def abort(self, reason: ScuttledError) -> None:
         """End the connection, from any thread. Callers that wait for a reply get the reason."""
         if self.abort_reason is None:
-            self.abort_reason = why
+            self.abort_reason = reason
             if self._process == os.getpid():  # a child must not shut down its parent's connection
                 try:
                     self._sock.shutdown(socket.SHUT_RDWR)  # wakes up the threads that wait
@@ -225,9 +227,7 @@ class BlockingConnection(Connection):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is not None and not issubclass(kind, ScuttledError):
-            self._is_retired = (
-                True  # the daemon may still be working on the request that was given up
-            )
+            self._is_retired = True  # the daemon may still be working on the abandoned request
             if self._is_busy:
                 self._is_busy = False
                 self.abort(Unavailable("an exception interrupted the use of the connection"))
@@ -298,9 +298,8 @@ class BlockingConnection(Connection):
                 self.receive()  # the daemon may accept no more requests until its replies are read
                 self.send()
         finally:
-            if (
-                self.conversation.outgoing
-            ):  # half a request was sent: the next would be read as its rest
+            # If half a request was sent, the next one would be read as its rest.
+            if self.conversation.outgoing:
                 self.abort(Unavailable("a request was given up before it was sent"))
         if self.conversation.outgoing:
             self.check()
@@ -313,10 +312,10 @@ class BlockingConnection(Connection):
         self.check()
         if waits:
             self._wait(select.POLLIN, timeout_s)
-        has_come = self.receive()
-        if not has_come:
+        received = self.receive()
+        if not received:
             self.check()
-        return has_come
+        return received
 
     def _wait(self, events: int, timeout_s: float | None) -> None:
         """Wait until the socket is ready for one of these events of `poll`. Raises TimedOut."""

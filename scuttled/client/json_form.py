@@ -78,12 +78,13 @@ def parse_json(text: bytes | str) -> tuple[Any] | None:
 def change_fields(row: ChangeRow, cursor: str) -> dict[str, Any]:
     """Return the JSON object for a change, or for an event of the stream itself."""
     if row.op not in CHANGES:
-        why = {"reason": reason(row)} if row.op == "reset" else {}
-        return {"op": row.op, **why, "cursor": cursor}
-    held = {} if row.kind == "deleted" else value_fields(str(row.kind), row.value or b"")
+        extra = {"reason": reason(row)} if row.op == "reset" else {}
+        return {"op": row.op, **extra, "cursor": cursor}
+    content = {} if row.kind == "deleted" else value_fields(str(row.kind), row.value or b"")
     time_ms = row.time_ms or 0
-    about = {**update_fields(row.rev, row.name), "time": rfc3339(time_ms), "time_ms": time_ms}
-    return {"op": row.op, "model": row.model, "key": row.key, **held, **about, "cursor": cursor}
+    metadata = {**update_fields(row.rev, row.name), "time": rfc3339(time_ms), "time_ms": time_ms}
+    change = {"op": row.op, "model": row.model, "key": row.key}
+    return {**change, **content, **metadata, "cursor": cursor}
 
 
 def reason(row: ChangeRow) -> str:
@@ -95,10 +96,10 @@ def reason(row: ChangeRow) -> str:
 
 def key_fields(row: KeyRow) -> dict[str, Any]:
     """Return the JSON object for a key, without a value if none was requested."""
-    held: dict[str, Any] = {}
+    content: dict[str, Any] = {}
     if row.kind == "deleted":
-        held = {"deleted": True}
+        content = {"deleted": True}
     elif row.value is not None:
-        held = value_fields(row.kind, row.value)
-    about = {**update_fields(row.rev, row.name), **expiry_fields(row.expires_ms)}
-    return {"key": row.key, **held, **about}
+        content = value_fields(row.kind, row.value)
+    metadata = {**update_fields(row.rev, row.name), **expiry_fields(row.expires_ms)}
+    return {"key": row.key, **content, **metadata}

@@ -41,10 +41,10 @@ def _glob(tokens: list[bytes]) -> bytes:
     ordinary `.*`, a few stars and a long key would take practically for ever.
     """
     parts: list[bytes] = [b""]
-    for before, token in zip([b"", *tokens], tokens, strict=False):
+    for previous, token in zip([b"", *tokens], tokens, strict=False):
         if token != b"*":
             parts[-1] += b"." if token == b"?" else re.escape(token[-1:])
-        elif before != b"*":
+        elif previous != b"*":
             parts.append(b"")
     first, *rest = parts
     if not rest:
@@ -54,14 +54,14 @@ def _glob(tokens: list[bytes]) -> bytes:
 
 def is_pattern(text: str) -> bool:
     """Return True if a pattern can match more than one key."""
-    meant = parse_pattern(text.encode("utf-8", "surrogateescape"))
-    return bool(meant.glob) or meant.is_prefix
+    parsed = parse_pattern(text.encode("utf-8", "surrogateescape"))
+    return bool(parsed.glob) or parsed.is_prefix
 
 
 def prefix_of(text: str) -> str:
     """Return the prefix that all keys of a pattern have, or "" if it is not a prefix pattern."""
-    meant = parse_pattern(text.encode("utf-8", "surrogateescape"))
-    return meant.literal.decode("utf-8", "surrogateescape") if meant.is_prefix else ""
+    parsed = parse_pattern(text.encode("utf-8", "surrogateescape"))
+    return parsed.literal.decode("utf-8", "surrogateescape") if parsed.is_prefix else ""
 
 
 def escaped(key: str) -> str:
@@ -76,8 +76,8 @@ def unescaped(text: str) -> str:
 
 def split_at_equals(text: str) -> tuple[str, str | None]:
     """Split `KEY=VALUE` at the first = that is not escaped. Returns the unescaped key."""
-    found = re.match(r"(?:\\[*?\\/=-]|[^=])*", text, re.DOTALL)
-    end = found.end() if found else 0
+    match = re.match(r"(?:\\[*?\\/=-]|[^=])*", text, re.DOTALL)
+    end = match.end() if match else 0
     return unescaped(text[:end]), text[end + 1 :] if end < len(text) else None
 
 

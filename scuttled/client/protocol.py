@@ -30,23 +30,23 @@ from scuttled.version import __version__
 VERSIONS = (1, 1)  # the oldest and newest supported version of the control protocol
 FRAME_BYTES_MAX = 4 << 20  # far above the largest value, so that one too large gets an error reply
 STREAMS_MAX = 64  # per connection; the same limit applies to waiting requests
-WAIT_MS_MAX = 7 * 86_400_000  # for which a request may ask the daemon to wait for other nodes
+WAIT_MS_MAX = 7 * 86_400_000  # the longest wait for other nodes that a request may ask for
 JOIN_MS_MAX = 3_600_000  # the same for `join`
 
 
 class LazyModule:
-    """A module that is imported when something of it is first used, since most commands use none.
+    """A module that is imported on first use, since most commands never need it.
 
-    To import it in a function instead would take 3 us at each call.
+    An import inside a function would cost 3 us at each call.
     """
 
     def __init__(self, name: str) -> None:
         self._module = name
 
     def __getattr__(self, name: str) -> "Any":
-        found = getattr(__import__(self._module, fromlist=[name]), name)
-        setattr(self, name, found)  # so this method is not called for it again
-        return found
+        value = getattr(__import__(self._module, fromlist=[name]), name)
+        setattr(self, name, value)  # so this method is not called for it again
+        return value
 
 
 TYPE_CHECKING = False  # as in `typing`, which is slow to import
@@ -104,8 +104,8 @@ class ControlFrames:
         return map(_decode, self._reader.feed(data))
 
 
-def _oversize(_: bytes, size: int, most: int) -> RemoteProtocolError:
-    return RemoteProtocolError(f"control frame of {size} bytes, at most {most}")
+def _oversize(_: bytes, size: int, limit: int) -> RemoteProtocolError:
+    return RemoteProtocolError(f"control frame of {size} bytes, at most {limit}")
 
 
 def _decode(body: bytes) -> Message:
@@ -148,7 +148,7 @@ class Conversation:
         self._owners: dict[int, ref[object]] = {}  # of streams and waiting requests
         self._last_number = _HELLO
 
-    # -- out
+    # -- sending
 
     def ask(
         self, op: str, fields: Fields, timeout_s: float | None = None, owner: object = None
@@ -315,9 +315,7 @@ def _decode_error(error: object) -> ScuttledError:
     if not isinstance(error, dict) or not isinstance(error.get("code"), int):
         return RemoteProtocolError(f"unexpected error from the daemon: {error!r}")
     code = error["code"]
-    kinds = [kind for kind in vars(errors).values() if isinstance(kind, type)]
-    kind: type[ScuttledError] = next(
-        (each for each in kinds if issubclass(each, ScuttledError) and each.code == code),
-        ScuttledError,
-    )
+    classes = [value for value in vars(errors).values() if isinstance(value, type)]
+    matching = (cls for cls in classes if issubclass(cls, ScuttledError) and cls.code == code)
+    kind: type[ScuttledError] = next(matching, ScuttledError)
     return kind(str(error.get("message")), code=code, hint=str(error.get("hint") or ""))

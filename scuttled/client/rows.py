@@ -93,15 +93,15 @@ def latest(parts: Iterable[list[list[Any]]], *, deleted: bool = False) -> list[K
     A key that changes while the daemon lists it is sent twice. With `deleted`, keys that no longer
     exist are included.
     """
-    found: dict[str, KeyRow] = {}
+    by_key: dict[str, KeyRow] = {}
     for rows in parts:
         for fields in rows:
             try:
                 row = KeyRow.of(fields)
             except TypeError:
                 raise unexpected_row(fields) from None
-            found[row.key] = row
-    return [found[key] for key in sorted(found) if deleted or found[key].kind != "deleted"]
+            by_key[row.key] = row
+    return [by_key[key] for key in sorted(by_key) if deleted or by_key[key].kind != "deleted"]
 
 
 def unexpected_row(row: object) -> RemoteProtocolError:

@@ -120,8 +120,7 @@ def _requests(changes: Iterable[Change]) -> Iterator[Request]:
 
 
 def in_parts(keys: Sequence[str]) -> Iterator[Sequence[str]]:
-    """Yield keys in parts of limited size, each for one request that deletes them. There is at
-    least one."""
+    """Yield keys in parts of limited size, one for each `del` request. There is at least one."""
     for start in range(0, max(len(keys), 1), _KEYS_PER_REQUEST):
         yield keys[start : start + _KEYS_PER_REQUEST]
 

@@ -1,7 +1,7 @@
 """How a watch outlives its daemon. Pure.
 
 A watch that loses its daemon connects again, and continues after the last change that was handled.
-The rules are here, for all who follow a stream: the blocking client, `scuttled.aio`, and commands
+All readers of a stream share the rules here: the blocking client, `scuttled.aio`, and commands
 like `scuttled watch`. These only move bytes and sleep:
 
     while True:
@@ -34,9 +34,9 @@ def split_cursor(text: str) -> tuple[str, Times]:
 
     Raises UsageError.
     """
-    cursor, at, behind = text.partition("@")
+    cursor, at, suffix = text.partition("@")
     clocks: Times = {}
-    for part in behind.split(";") if at else ():
+    for part in suffix.split(";") if at else ():
         model, colon, times = part.partition(":")
         if not colon or model in clocks:
             raise UsageError(f"invalid watch cursor {text[:80]!r}")
@@ -83,7 +83,7 @@ class Reconnection:
     def pause_s(self, error: ScuttledError) -> float:
         """Return how long to wait before the next attempt.
 
-        Raises `error` if another attempt would not help, since the daemon is not just away.
+        Raises `error` if another attempt would not help, which is so unless the daemon is away.
         """
         if isinstance(error, StreamEnded) or not isinstance(error, Unavailable | TimedOut):
             raise error

@@ -47,15 +47,15 @@ class TokenBucket:
         self.asked = 0.0  # tokens that requests have taken or wait for
         self.waiting = 0  # requests that wait for their turn
         self.is_released = False  # the daemon stops, so waiting requests proceed
-        self._at_s = -inf
+        self._filled_s = -inf
 
     def fill(self, now_s: float) -> None:
         """Add the tokens for the time since the last call, up to a burst beyond those asked for."""
         per_s = self.type_flow.per_s
-        since_s = min(now_s - self._at_s, IDLE_S)
-        most = self.asked + max(1.0, per_s * BURST_S)
-        self.granted = min(self.granted + per_s * since_s, most)
-        self._at_s = now_s
+        since_s = min(now_s - self._filled_s, IDLE_S)
+        limit = self.asked + max(1.0, per_s * BURST_S)
+        self.granted = min(self.granted + per_s * since_s, limit)
+        self._filled_s = now_s
 
     def acquire(self, request: Request, now: Instant) -> Generator[float, Instant]:
         """Wait behind all earlier requests: yield the seconds to sleep before the next check, until
@@ -67,7 +67,7 @@ class TokenBucket:
         assert request.operation is not None
         began_s = now.mono_s
         hold_ms = request.fields.get("hold_ms")
-        hold_s = _held_at_most_s(hold_ms / 1000) if type(hold_ms) is int else inf
+        hold_s = _max_delay_s(hold_ms / 1000) if type(hold_ms) is int else inf
         self.fill(began_s)
         number = self.asked + 1  # of the token that it waits for
         cost = request.operation.cost(request.fields)
@@ -76,8 +76,8 @@ class TokenBucket:
         try:
             while self.type_flow.limited and not self.is_released:
                 self.fill(now.mono_s)
-                lacking = number - self.granted
-                if lacking <= 0:
+                missing = number - self.granted
+                if missing <= 0:
                     break
                 self.type_flow.held = True
                 held_s = now.mono_s - began_s
@@ -88,7 +88,7 @@ class TokenBucket:
                         f"{per_s:,.1f} updates/s on this node",
                         hint="scuttled status shows why; --timeout waits longer",
                     )
-                now = yield min(max(lacking / per_s, 0.001), WAKE_S, hold_s - held_s)
+                now = yield min(max(missing / per_s, 0.001), WAKE_S, hold_s - held_s)
         except BaseException:  # GeneratorExit, if the request was given up
             self.granted += cost
             raise
@@ -96,16 +96,15 @@ class TokenBucket:
             self.waiting -= 1
 
 
-def _held_at_most_s(waits_s: float) -> float:
-    """Return the maximum delay in seconds of a request whose caller waits `waits_s` for the
-    answer."""
+def _max_delay_s(waits_s: float) -> float:
+    """Return for how long a request may be delayed if its caller waits `waits_s` for the answer."""
     return waits_s - max(MARGIN * waits_s, min(MARGIN_S, waits_s / 2))
 
 
 def check_enforced(names: Iterable[str]) -> None:
-    """Raise ConfigError if one of `names` is no data type."""
-    if strange := [name for name in names if name not in MODELS]:
-        raise ConfigError(f"flow.enforce: unknown data type '{strange[0]}'")
+    """Raise ConfigError if one of `names` is not a data type."""
+    if unknown := [name for name in names if name not in MODELS]:
+        raise ConfigError(f"flow.enforce: unknown data type '{unknown[0]}'")
 
 
 class Backpressure:
@@ -135,10 +134,9 @@ class Backpressure:
         return self._buckets.setdefault(data_type, TokenBucket(type_flow))
 
     def release_all(self) -> None:
-        """Let all waiting requests proceed, since the daemon stops. There is at most one per
-        connection."""
-        for gate in self._buckets.values():
-            gate.is_released = True
+        """Let all waiting requests proceed (one per connection at most), since the daemon stops."""
+        for bucket in self._buckets.values():
+            bucket.is_released = True
 
     def status_rows(self, now: Instant) -> list[dict[str, Any]]:
         """Return the rows of `flow` in `status`, one per data type."""
@@ -158,12 +156,12 @@ class Backpressure:
     def _limit_reason(self, name: str, type_flow: TypeFlow, now: Instant) -> str:
         """Return the reason for the current limit in words."""
         if behind := self.meter.behind(name):
-            ages = [(who, round(max(now.mono_s - at_s, 0))) for who, at_s in behind]
-            late = [f"{who} is behind for {format_duration(age_s)}" for who, age_s in ages]
+            ages = [(peer, round(max(now.mono_s - at_s, 0))) for peer, at_s in behind]
+            late = [f"{peer} is behind for {format_duration(age_s)}" for peer, age_s in ages]
             return "the link to " + ", to ".join(late)
         if bottleneck := type_flow.narrowest(now.mono_s):
-            who = self.node.members.names.get(bottleneck.node_id) or bottleneck.node_id.hex()
-            return f"{who} can send only {bottleneck.per_s:,.1f}/s to one of its peers"
+            peer = self.node.members.names.get(bottleneck.node_id) or bottleneck.node_id.hex()
+            return f"{peer} can send only {bottleneck.per_s:,.1f}/s to one of its peers"
         if type_flow.limited:
             return f"rising: no peer was too slow for {type_flow.quiet_rounds} s"
         return "no limit"

@@ -385,7 +385,7 @@ def watch(
         after=cursor,
         clock=clocks if clock is None else clock,
         durable=durable,
-        patient_until_s=context.now.mono_s + (RESUME_WAIT_ALONE_S if alone else RESUME_WAIT_S),
+        resume_deadline_s=context.now.mono_s + (RESUME_WAIT_ALONE_S if alone else RESUME_WAIT_S),
     )
 
 

@@ -72,8 +72,7 @@ Until = tuple[Scuttlebutt, int]  # a model, and the end of the part of its log t
 
 
 def is_saved(until: Until | None) -> bool:
-    """True if everything before `until` is on disk. None means that there is nothing to wait
-    for."""
+    """True if everything before `until` is on disk, or there is nothing to wait for (None)."""
     return until is None or until[0].log.durable >= until[1]
 
 
@@ -132,10 +131,10 @@ class Stream(ABC):
     client costs nothing.
     """
 
-    events: tuple[Event, ...] = ()  # there may be more after these; without any, until the end
+    events: tuple[Event, ...] = ()  # what may bring new rows; without any, it runs to its end
     # True if the stream is sent completely before a daemon that stops closes the connection.
     is_finished_at_stop = False
-    deadline_s = math.inf  # the monotonic time at which there is something, whatever happens
+    deadline_s = math.inf  # the monotonic time at which `has_news` is True even without an event
 
     @abstractmethod
     def has_news(self, now: Instant) -> bool:
@@ -203,11 +202,11 @@ def text(name: str, value: object) -> str:
     return value
 
 
-def number(name: str, value: object, *, least: int = 0, most: int = 2**63) -> int:
+def number(name: str, value: object, *, minimum: int = 0, maximum: int = 2**63) -> int:
     """Check an integer field."""
     # Not isinstance, since a bool is an int in Python but no valid number here.
-    if type(value) is not int or not least <= value <= most:
-        raise invalid(name, value, f"a whole number from {least} to {most}")
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise invalid(name, value, f"a whole number from {minimum} to {maximum}")
     return value
 
 
@@ -227,14 +226,14 @@ def items(name: str, value: object) -> list[Any]:
 
 def texts(name: str, value: object) -> list[str]:
     """Check a list of texts."""
-    if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
+    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
         raise invalid(name, value, "a list of texts")
     return value
 
 
-def between(least: int, most: int) -> Check:
+def between(minimum: int, maximum: int) -> Check:
     """Return a check for a number in that range."""
-    return partial(number, least=least, most=most)
+    return partial(number, minimum=minimum, maximum=maximum)
 
 
 def one_of(allowed: Collection[str]) -> Check:
@@ -273,7 +272,7 @@ UNPACED = "unpaced"  # it changes models, but rarely, so flow control does not d
 Writes = str | Callable[[Node, Fields], str]
 
 
-def one(fields: Fields) -> int:
+def one_update(fields: Fields) -> int:
     """Return 1, the cost of an operation that writes one update."""
     return 1
 
@@ -292,8 +291,7 @@ class ControlOperation(NamedTuple):
     may_wait: bool
 
     def writes_to(self, node: Node, fields: Fields) -> str:
-        """Return the data type that the request writes to, or NOTHING, DAEMON or UNPACED, which
-        flow control does not delay."""
+        """Return the data type that a request writes to, or NOTHING, DAEMON or UNPACED."""
         return self.writes if isinstance(self.writes, str) else self.writes(node, fields)
 
     def read(self, fields: Fields) -> dict[str, Any]:
@@ -327,7 +325,7 @@ WaitMs = Annotated[int, between(0, WAIT_MS_MAX)]
 
 
 def control_operation(
-    *, writes: Writes, cost: Callable[[Fields], int] = one, may_wait: bool = False
+    *, writes: Writes, cost: Callable[[Fields], int] = one_update, may_wait: bool = False
 ) -> Callable[[Callable[..., Result]], ControlOperation]:
     """Turn a function into an operation of the same name, without a trailing `_`.
 
@@ -335,7 +333,7 @@ def control_operation(
     flow control. `may_wait` adds the fields `wait` and `wait_ms`.
     """
 
-    def made(function: Callable[..., Result]) -> ControlOperation:
+    def decorate(function: Callable[..., Result]) -> ControlOperation:
         checks: dict[str, Check | None] = {}
         defaults: dict[str, Any] = {}
         for name, parameter in signature(function).parameters.items():
@@ -350,7 +348,7 @@ def control_operation(
             checks |= {"wait": check_level, "wait_ms": between(0, WAIT_MS_MAX)}
             defaults |= {"wait": None, "wait_ms": WAIT_MS}
         name = function.__name__.rstrip("_")
-        required = [each for each in checks if each not in defaults]
+        required = [field for field in checks if field not in defaults]
         return ControlOperation(name, checks, required, defaults, function, writes, cost, may_wait)
 
-    return made
+    return decorate

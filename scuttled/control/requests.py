@@ -39,10 +39,10 @@ _MODULES = (
 )
 
 OPERATIONS: dict[str, ControlOperation] = {
-    found.name: found
+    operation.name: operation
     for module in _MODULES
-    for found in vars(module).values()
-    if isinstance(found, ControlOperation)
+    for operation in vars(module).values()
+    if isinstance(operation, ControlOperation)
 }
 
 # --- requests ---
@@ -85,9 +85,9 @@ class Request:
         for _ in range(DEPTH_MAX + 1):
             level = list(
                 chain.from_iterable(
-                    each.values() if type(each) is dict else each
-                    for each in level
-                    if type(each) in (dict, list)
+                    value.values() if type(value) is dict else value
+                    for value in level
+                    if type(value) in (dict, list)
                 )
             )
             if not level:
@@ -160,7 +160,7 @@ class Requests:
             if level is not None:
                 return write_and_wait(operation, context, arguments, level, wait_ms)
         if others:
-            pairs = [(each.fields.get("key"), each.fields.get("value")) for each in others]
+            pairs = [(other.fields.get("key"), other.fields.get("value")) for other in others]
             return operation.run(context, pairs, **arguments)
         if "more" in fields and flag("more", fields["more"]):
             self._bulk.add(operation, arguments, self.node, now)

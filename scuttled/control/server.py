@@ -61,45 +61,44 @@ UNSAVED_MAX = 1000  # answers per connection that wait for the disk; those sent 
 ANSWERS_BYTES_MAX = 1 << 20
 
 
-# --- frames of answers, errors and rows: each at most as long as a client takes (I7) ---
+# --- frames of answers, errors and rows: none larger than a client accepts (I7) ---
 
 
 class AnswerFrames(protocol.FrameEncoder):
     """Encodes answers and rows. There is one per daemon."""
 
-    def answer(self, i: object, kind: str, fields: dict[str, Any]) -> bytes:
-        """Return the frame of an answer to request `i`: its `ok`, `error` or `end`. A client
-        rejects frames above the maximum and closes the connection, so a larger answer becomes an
-        error (I7)."""
-        frame = self.encode({"id": i, kind: fields})
+    def answer(self, request_id: object, kind: str, fields: dict[str, Any]) -> bytes:
+        """Return the frame of an `ok`, `error` or `end`, or of an error if it is too large (I7)."""
+        # A client would reject a frame above the maximum, and close the connection.
+        frame = self.encode({"id": request_id, kind: fields})
         size = len(frame)
-        most = protocol.FRAME_BYTES_MAX
-        if size <= most:
+        limit = protocol.FRAME_BYTES_MAX
+        if size <= limit:
             return frame
         message = (
-            f"the request is done, but its answer is too large: {size:,} bytes (at most {most:,})"
+            f"the request is done, but its answer is too large: {size:,} bytes (at most {limit:,})"
         )
-        return self.encode({"id": i, "error": DataError(message).fields})
+        return self.encode({"id": request_id, "error": DataError(message).fields})
 
-    def rows(self, i: int, rows: Sequence[StreamRow], clock: Times) -> bytes:
-        """Return the frames of a part of a stream, as many as it needs. A single row or clock
-        always fits.
+    def rows(self, request_id: int, rows: Sequence[StreamRow], clock: Times) -> bytes:
+        """Return as many frames as a part of a stream needs. A single row or clock always fits.
 
         The clock is true only after the last row, so it is sent with that row or after it.
         """
-        part: dict[str, Any] = {"id": i, "rows": rows}
+        part: dict[str, Any] = {"id": request_id, "rows": rows}
         if clock:
             part["clock"] = clock
         frame = self.encode(part)
         if len(frame) <= protocol.FRAME_BYTES_MAX:
             return frame
+        frames = partial(self.rows, request_id)
         if len(rows) > 1:
             half = len(rows) // 2
-            return self.rows(i, rows[:half], {}) + self.rows(i, rows[half:], clock)
+            return frames(rows[:half], {}) + frames(rows[half:], clock)
         if rows and clock:
-            return self.rows(i, rows, {}) + self.rows(i, [], clock)
+            return frames(rows, {}) + frames([], clock)
         if len(clock) > 1:
-            return b"".join(self.rows(i, [], {name: times}) for name, times in clock.items())
+            return b"".join(frames([], {name: times}) for name, times in clock.items())
         return frame
 
 
@@ -149,33 +148,31 @@ class Control:
             logger.warning(message, CALLERS_MAX, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
-        caller = Connection(self, stream)
-        self._open.add(caller)
+        connection = Connection(self, stream)
+        self._open.add(connection)
         try:
             async with stream:
-                await caller.run()
+                await connection.run()
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client disconnected; that is how watches end
         except* Exception:
             # A bug that a client can reach must not end the daemon or another connection (I8).
             logger.exception("a bug in a control connection")
         finally:
-            self._open.discard(caller)
+            self._open.discard(connection)
             self._closed.ring()
 
     async def finish(self) -> None:
-        """Answer the requests that were sent by now, and no others. Return when all connections are
-        closed."""
+        """Answer only the requests that were sent by now. Return when no connection is left."""
         self.backpressure.release_all()
-        for caller in self._open:
-            caller.finish()
+        for connection in self._open:
+            connection.finish()
         while self._open:
             await self._closed.wait()
 
 
 class PendingAnswer(NamedTuple):
-    """Answers to one request, or to several that were carried out together. They are sent once
-    their writes are on disk."""
+    """Answers to requests that were carried out together. They wait until the writes are saved."""
 
     ids: Sequence[int]  # of the requests, in the order of `oks`
     oks: Sequence[dict[str, Any]]
@@ -205,7 +202,7 @@ class Connection:
         # Requests that were received, but not carried out yet.
         self._requests: deque[Request] = deque()
         # Work that the reader has to finish before it carries out the next request: a write that
-        # flow control delays, or a bulk under way.
+        # flow control delays, or a running bulk load.
         self._pause: Callable[[], Awaitable[None]] | None = None
         self._answers = bytearray()  # frames that are not sent yet
         # Answers to writes, in order. They wait for the disk, if there is one.
@@ -223,24 +220,23 @@ class Connection:
         self._reading = trio.CancelScope()
 
     async def run(self) -> None:
-        """Serve the connection until the client has closed it, or the daemon stops and all is
-        answered."""
+        """Serve the connection until the client closes it, or the daemon stops and has answered."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write)
                 with self._reading:
                     await self._read()
-                # Requests are answered. Streams end with the connection, except some if it is the
-                # daemon that ends it.
+                # Open requests are still answered. Streams end with the connection, but a daemon
+                # that stops completes those that are marked `is_finished_at_stop`.
                 self._is_closing = True
-                for i, stream in list(self._streams.items()):
+                for request_id, stream in list(self._streams.items()):
                     if self._to_read == inf or not stream.is_finished_at_stop:
-                        del self._streams[i]
+                        del self._streams[request_id]
                 self._wakeup.ring()
         finally:
             for subscription in self._subscribed.values():
                 subscription.close()
-            # This object may stay until the next collection of garbage, which is rare.
+            # This object may stay until the next garbage collection, which is rare.
             for waiting in self._waiting.values():
                 waiting.work.close()
             del self._operations  # it may hold a large bulk
@@ -268,8 +264,8 @@ class Connection:
             error = None
             try:
                 self._requests.extend(map(Request, frames.feed(data)))
-            except RemoteProtocolError as wrong:
-                error = wrong  # the requests before it are still carried out
+            except RemoteProtocolError as invalid:
+                error = invalid  # the requests before it are still carried out
             while not self._execute_received():
                 while self._pause is not None:
                     pause, self._pause = self._pause, None
@@ -297,9 +293,9 @@ class Connection:
             may_only_read = control.may_only_read(self._uid)
             while requests:
                 # Requests that will be rejected take no tokens from other writers.
-                gate = None if may_only_read else control.backpressure.bucket_for(requests[0])
-                if gate is not None:
-                    self._pause = partial(self._execute_delayed, requests.popleft(), gate)
+                bucket = None if may_only_read else control.backpressure.bucket_for(requests[0])
+                if bucket is not None:
+                    self._pause = partial(self._execute_delayed, requests.popleft(), bucket)
                 else:
                     self._execute(take_next(requests), now, may_only_read=may_only_read)
                 if self._pause is not None or self._is_full() or control.turn.clock() >= ends_s:
@@ -307,20 +303,18 @@ class Connection:
         return True
 
     def _is_full(self) -> bool:
-        """True if the client has to read answers, or the disk has to save writes, before more
-        requests are carried out."""
+        """True if further requests must wait for the client to read answers, or for the disk."""
         return len(self._answers) > ANSWERS_BYTES_MAX or len(self._unsaved) > UNSAVED_MAX
 
-    async def _execute_delayed(self, request: Request, gate: TokenBucket) -> None:
-        """Carry out a write once flow control allows it. It is dropped if the client disconnects,
-        or if its time is over, which the client is informed of."""
+    async def _execute_delayed(self, request: Request, bucket: TokenBucket) -> None:
+        """Carry out a write once flow control allows it, unless it times out or the client left."""
         control = self.control
-        turn = gate.acquire(request, control.now())
+        delay = bucket.acquire(request, control.now())
         try:
-            wait_s = next(turn)
+            wait_s = next(delay)
             while not has_hung_up(self.stream):
                 await trio.sleep(wait_s)
-                wait_s = turn.send(control.now())
+                wait_s = delay.send(control.now())
         except StopIteration:
             with control.turn:
                 may_only_read = control.may_only_read(self._uid)
@@ -329,7 +323,7 @@ class Connection:
             self._operations.note_failure(request)
             self._send(request.fields.get("id"), "error", error.fields)
         finally:
-            turn.close()
+            delay.close()
 
     def _execute(self, requests: list[Request], now: Instant, *, may_only_read: bool) -> None:
         """Carry out the requests that `take_next` returned, usually one, or answer with an error.
@@ -344,10 +338,10 @@ class Connection:
                 first.check_depth()
             ids: list[int] = []
             for request in requests:
-                i = request.fields.get("id")
-                if type(i) is not int:
-                    raise UsageError(f"invalid request id {i!r:.60}: expected a number")
-                ids.append(i)
+                request_id = request.fields.get("id")
+                if type(request_id) is not int:
+                    raise UsageError(f"invalid request id {request_id!r:.60}: expected a number")
+                ids.append(request_id)
             operation = fields.get("op", "")
             if not self._greeted and operation != "hello":
                 raise UsageError("the first request must be hello")
@@ -368,7 +362,7 @@ class Connection:
 
     def _handle(self, ids: Sequence[int], result: Result, operation: str, began_s: float) -> None:
         """Answer requests, or keep what their answer depends on. Raises UsageError."""
-        i = ids[0]
+        request_id = ids[0]
         match result:
             case Answer(ok, until, others):
                 self._greeted = True
@@ -385,30 +379,24 @@ class Connection:
                     if not self.node.durability.failure:
                         return
             case Generator():
-                self._pause = partial(self._run_steps, i, operation, result, began_s)
+                self._pause = partial(self._run_steps, request_id, operation, result, began_s)
                 return
             case Stream():
                 if len(self._streams) >= STREAMS_MAX:
                     raise UsageError(f"too many streams on one connection (at most {STREAMS_MAX})")
-                self._streams[i] = result
+                self._streams[request_id] = result
                 self._subscribe()
             case Cancellation(other):
                 if type(other) is int:
                     self._waiting.pop(other, None)  # it gets no answer
                     if self._streams.pop(other, None) is not None:
                         self._send(other, "end", {"cancelled": True})
-                self._send(i, "ok", {})
+                self._send(request_id, "ok", {})
             case _:
                 assert_never(result)
         self._wakeup.ring()
 
-    async def _run_steps(
-        self,
-        i: int,
-        operation: str,
-        work: Work,
-        began_s: float,
-    ) -> None:
+    async def _run_steps(self, request_id: int, operation: str, work: Work, began_s: float) -> None:
         """Carry out the steps of an operation, also if the client disconnects meanwhile. Return
         when it is done, or waits for a condition."""
         with trio.CancelScope(shield=True):
@@ -418,15 +406,15 @@ class Connection:
                         step = next(work)
                         if isinstance(step, float):
                             self._check_waits()
-                            self._waiting[i] = Waiting(operation, work, step)
+                            self._waiting[request_id] = Waiting(operation, work, step)
                             self._subscribe()
                             self._wakeup.ring()
                             return
                     except StopIteration as done:
-                        self._handle([i], done.value, operation, began_s)
+                        self._handle([request_id], done.value, operation, began_s)
                         return
                     except Exception as error:
-                        self._fail(i, operation, error)
+                        self._fail(request_id, operation, error)
                         return
                 await wait_for_step(step)
 
@@ -444,12 +432,12 @@ class Connection:
 
     def _answer(self, answer: PendingAnswer) -> None:
         """Append the frames of answers, and record how long they took."""
-        for i, ok in zip(answer.ids, answer.oks, strict=True):
-            self._answers += self._frames.answer(i, "ok", ok)
+        for request_id, ok in zip(answer.ids, answer.oks, strict=True):
+            self._answers += self._frames.answer(request_id, "ok", ok)
         took_s = self.control.turn.clock() - answer.began_s
         self.control.durations[answer.operation].record(took_s, len(answer.ids))
 
-    def _fail(self, i: object, op: object, error: Exception) -> None:
+    def _fail(self, request_id: object, op: object, error: Exception) -> None:
         """Answer a request that has failed. A bug in one operation must not end the daemon (I8)."""
         if isinstance(error, ScuttledError):
             fields = error.fields
@@ -457,17 +445,16 @@ class Connection:
             logger.error("operation %r failed", op, exc_info=error)
             message = f"a bug in {op!r:.40}: {type(error).__name__}: {error}"
             fields = {"code": SOFTWARE, "message": message, "hint": ""}
-        self._send(i if type(i) is int else None, "error", fields)
+        self._send(request_id if type(request_id) is int else None, "error", fields)
 
-    def _send(self, i: object, kind: str, fields: dict[str, Any]) -> None:
+    def _send(self, request_id: object, kind: str, fields: dict[str, Any]) -> None:
         """Append the frame of one answer and wake the writer."""
         self._answer_saved()
-        self._answers += self._frames.answer(i, kind, fields)
+        self._answers += self._frames.answer(request_id, kind, fields)
         self._wakeup.ring()
 
     def _subscribe(self) -> None:
-        """Have the writer woken by what an answer or a stream waits for, and by nothing else. So an
-        idle connection costs the writes of others nothing."""
+        """Subscribe only to the events that are awaited, so an idle connection slows no write."""
         wanted = {event for stream in self._streams.values() for event in stream.events}
         if self._waiting:
             wanted |= {Event.ACCEPTED, Event.SAVED}
@@ -505,7 +492,7 @@ class Connection:
 
     def _send_at_once(self, now: Instant) -> bool:
         """Send the next data, and return True if the socket has taken it all."""
-        return self._writer.takes_some() and self._writer.send_now(self._next_data(now))
+        return self._writer.can_send() and self._writer.send_now(self._next_data(now))
 
     async def _write(self) -> None:
         """Send answers and streams until the connection ends."""
@@ -536,7 +523,7 @@ class Connection:
     def _answer_due(self, now: Instant) -> None:
         """Answer requests whose writes are saved, whose condition holds, or whose time is over."""
         if not (self._unsaved or self._waiting or self._streams):
-            if self._subscribed:  # woken in vain: from now on, writes of others cost nothing here
+            if self._subscribed:  # nothing is awaited any more, so unsubscribe
                 self._subscribe()
             return
         durability = self.node.durability
@@ -544,20 +531,22 @@ class Connection:
         if self._unsaved and durability.is_stuck:
             error = not_on_disk(durability.failure).fields
             for unsaved in self._unsaved:
-                for i in unsaved.ids:
-                    self._answers += self._frames.answer(i, "error", error)
+                for request_id in unsaved.ids:
+                    self._answers += self._frames.answer(request_id, "error", error)
             self._unsaved.clear()
-        for i, (operation, work, _) in list(self._waiting.items()) if self._waiting else ():
+        if not self._waiting:
+            return
+        for request_id, (operation, work, _) in list(self._waiting.items()):
             try:
                 deadline_s = work.send(now)
                 assert isinstance(deadline_s, float)
-                self._waiting[i] = Waiting(operation, work, deadline_s)
+                self._waiting[request_id] = Waiting(operation, work, deadline_s)
             except StopIteration as done:
-                del self._waiting[i]
-                self._handle([i], done.value, operation, self.control.turn.clock())
+                del self._waiting[request_id]
+                self._handle([request_id], done.value, operation, self.control.turn.clock())
             except Exception as error:
-                del self._waiting[i]
-                self._fail(i, operation, error)
+                del self._waiting[request_id]
+                self._fail(request_id, operation, error)
 
     def _has_news(self, now: Instant) -> bool:
         """True if a stream may have rows."""
@@ -578,20 +567,20 @@ class Connection:
             self._sent.ring()
             return data
         ends_s = self.control.turn.clock() + TURN_S
-        for i, stream in list(self._streams.items()):
-            self._streams[i] = self._streams.pop(i)  # to the end of the queue
+        for request_id, stream in list(self._streams.items()):
+            self._streams[request_id] = self._streams.pop(request_id)  # to the end of the queue
             try:
                 rows, clock, end = stream.part(now)
             except Exception as error:
-                del self._streams[i]
-                self._fail(i, "stream", error)
+                del self._streams[request_id]
+                self._fail(request_id, "stream", error)
                 continue
             # An empty part shows that a long search is alive.
             if rows or clock or not (stream.events or end):
-                data += self._frames.rows(i, rows, clock or {})
+                data += self._frames.rows(request_id, rows, clock or {})
             if end is not None:
-                del self._streams[i]
-                data += self._frames.answer(i, "end", end)
+                del self._streams[request_id]
+                data += self._frames.answer(request_id, "end", end)
             if self.control.turn.clock() >= ends_s:
                 break
         return data

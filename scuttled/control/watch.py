@@ -10,10 +10,10 @@ Each row has a cursor, from which another watch can go on:
     9f3ac21b44d0e713.1.3610a686:default=12,tags~=7        name of the logs, and position by model
 
 Positions are valid on the node that assigned them, for as long as its source is. Whatever makes a
-node give up its source (I5) invalidates its positions, too. Everywhere else the clock takes over
-that a `durable` watch sends beside its rows: the watcher has received everything that it covers, so
-a watch sends only the rest. `~` means that it is still reading the log and skips what the clock
-covers.
+node give up its source (I5) invalidates its positions, too. Where they are invalid, a watch resumes
+from the clock that a `durable` watch sends with its rows. The watcher has received all that this
+clock covers, so only the rest is sent. `~` marks a model in which the watch is still skipping what
+the clock covers.
 
 A model's clock is truthful (I3): when it covers an update, that is in the state, or outranked
 there. So a watch that has read a log up to its end at some moment has shown all that the clock of
@@ -62,18 +62,17 @@ Match = Callable[[bytes], object]  # the result is true or false
 def matcher(pattern: str) -> Match:
     """Return a function that is true for keys that `pattern` matches. Raises UsageError."""
     text = pattern.encode("utf-8", "surrogateescape")
-    meant = parse_pattern(text[: 2 * PATTERN_BYTES_MAX + 1])
-    if meant.size > PATTERN_BYTES_MAX:
+    parsed = parse_pattern(text[: 2 * PATTERN_BYTES_MAX + 1])
+    if parsed.size > PATTERN_BYTES_MAX:
         raise UsageError(f"a pattern of {len(text)} bytes, at most {PATTERN_BYTES_MAX}")
-    literal = meant.literal
-    if meant.glob:
-        return re.compile(meant.glob, re.DOTALL).fullmatch
-    return methodcaller("startswith", literal) if meant.is_prefix else partial(eq, literal)
+    literal = parsed.literal
+    if parsed.glob:
+        return re.compile(parsed.glob, re.DOTALL).fullmatch
+    return methodcaller("startswith", literal) if parsed.is_prefix else partial(eq, literal)
 
 
 def any_matcher(patterns: Sequence[str]) -> Match:
-    """Return a function that is true for keys that one of `patterns` matches; without patterns, for
-    all keys. Raises UsageError."""
+    """Like `matcher`, for keys that any of `patterns` matches. Without patterns, all keys match."""
     if len(patterns) > PATTERNS_MAX:
         raise UsageError(f"{len(patterns)} patterns, at most {PATTERNS_MAX}")
     matches = [matcher(pattern) for pattern in patterns or [""]]
@@ -102,14 +101,14 @@ class Cursor(NamedTuple):
 
 def read_cursor(text: str) -> Cursor:
     """Parse a cursor. Raises UsageError."""
-    log, colon, places = text.partition(":")
-    named = _LOG.fullmatch(log)
-    if not colon or named is None:
+    log, colon, listed = text.partition(":")
+    match = _LOG.fullmatch(log)
+    if not colon or match is None:
         raise UsageError(f"invalid watch cursor {text[:80]!r}")
-    pairs = [part.partition("=") for part in places.split(",")] if places else []
-    found = {name.removesuffix("~"): cursor_number(at, text) for name, _, at in pairs}
+    pairs = [part.partition("=") for part in listed.split(",")] if listed else []
+    positions = {name.removesuffix("~"): cursor_number(digits, text) for name, _, digits in pairs}
     with_clock = {name.removesuffix("~") for name, _, _ in pairs if name.endswith("~")}
-    return Cursor(log, named[1], named[2] or "", found, with_clock)
+    return Cursor(log, match[1], match[2] or "", positions, with_clock)
 
 
 def check_clocks(name: str, given: object) -> Times:
@@ -131,22 +130,22 @@ def check_clocks(name: str, given: object) -> Times:
 
 def log_of(node: Node) -> str:
     """Return the name under which positions in this node's logs are valid in cursors."""
-    me = node.settings
-    owner = source_text(node.author.source) if node.durability.stored else me.incarnation.hex()
-    return f"{owner}.{crc32(me.cluster.encode('utf-8', 'surrogateescape')):08x}"
+    settings = node.settings
+    is_stored = node.durability.stored
+    owner = source_text(node.author.source) if is_stored else settings.incarnation.hex()
+    return f"{owner}.{crc32(settings.cluster.encode('utf-8', 'surrogateescape')):08x}"
 
 
-# --- types of other people's programs ---
+# --- data types that users define ---
 #
-# They are shown by their `told` and their `history`. That is foreign code, which must not end the
-# daemon (I8): where it fails, an update is shown as it came.
+# A watch calls their `told` and `history`. That is foreign code, which must not end the daemon
+# (I8). If it fails, the update is shown as raw bytes.
 
 Ranks = set[tuple[int, Source]]
 
 
 def history_ranks(model: Scuttlebutt) -> Ranks | None:
-    """Return the ranks of all updates in the model's history, or None if the code of its type
-    fails."""
+    """Return the ranks of all updates in the model's history, or None if its type's code fails."""
     try:
         return {(update.timestamp, update.source) for update in model.history(Clock())}
     except Exception:
@@ -232,17 +231,16 @@ class ResumeClock:
 class LogReader:
     """Where a watch is in one model."""
 
-    def __init__(self, at: int = 0, resume_clock: ResumeClock | None = None) -> None:
-        self.position = at  # the position in the log that is read next
-        # Updates that lie before this position belong to the snapshot, and are no news.
+    def __init__(self, position: int = 0, resume_clock: ResumeClock | None = None) -> None:
+        self.position = position  # the position in the log that is read next
+        # Updates that lie before this position belong to the snapshot, and are not new.
         self.snapshot_end = 0
         # During the snapshot of a type without slots: the updates in its history. The log may
         # contain others, which it has dropped.
         self.history: Ranks | None = None
         self.resume_clock = resume_clock  # None unless there are updates to skip
-        self.known_forgotten = (
-            -1
-        )  # the watcher knows the deletions that were forgotten up to this position
+        # The watcher has received the deletions that were forgotten up to this position.
+        self.known_forgotten = -1
         # The clock that was last sent to the watcher, its revision, and the expiries beside it.
         self._clock: Clock | None = None
         self._revision = 0
@@ -271,8 +269,8 @@ class LogReader:
         )
 
     def clock_changes(self, model: Scuttlebutt) -> dict[str, int]:
-        """Return what has risen in the model's clock since the last call, as far as it is true for
-        the watcher: once it has read everything that is on disk, the clock on disk is."""
+        """Return what has risen in the clock on disk since the last call."""
+        # That clock is true for the watcher only once it has read everything that is on disk.
         if self.position < model.log.durable:
             return {}
         clock = model.durable_clock
@@ -303,12 +301,12 @@ class Watch(Stream):
         after: str,
         clock: Times | None = None,
         durable: bool = False,
-        patient_until_s: float = math.inf,
+        resume_deadline_s: float = math.inf,
     ) -> None:
         """Start a watch of one model, or of all user models if `model` is "".
 
         `snapshot` begins with the current state. `after` and `clock` are the cursor to resume from.
-        `patient_until_s` is the monotonic time by which this node should have what the cursor
+        `resume_deadline_s` is the monotonic time by which this node should have what the cursor
         covers. Raises UsageError or DataError.
         """
         if model:
@@ -321,7 +319,7 @@ class Watch(Stream):
         self._source = node.author.source
         self._log = log_of(node)
         self._readers: dict[str, LogReader] = {}
-        self._readers = {each.name: LogReader(self._end(each)) for each in self._models()}
+        self._readers = {watched.name: LogReader(self._end(watched)) for watched in self._models()}
         # True until the `live` row that ends a snapshot.
         self._is_in_snapshot = snapshot
         self._owes_clock = False  # rows were sent that the clocks sent so far may not cover
@@ -330,7 +328,7 @@ class Watch(Stream):
             try:
                 self._resume(read_cursor(after), clock or {})
                 if any(reader.resume_clock for reader in self._readers.values()):
-                    self.deadline_s = patient_until_s
+                    self.deadline_s = resume_deadline_s
             except Gap as gap:
                 self._leading_rows.append(self._start_over(str(gap)))
         elif snapshot:
@@ -342,8 +340,8 @@ class Watch(Stream):
         """Return the models that this watch reads and that exist."""
         if not self._model_name:
             return self.node.user_models()
-        named = self.node.models.get(self._model_name)
-        return () if named is None else (named,)
+        model = self.node.models.get(self._model_name)
+        return () if model is None else (model,)
 
     def _end(self, model: Scuttlebutt) -> int:
         """Return the position in the log up to which this watch may read."""
@@ -379,15 +377,15 @@ class Watch(Stream):
         for name in {**models, **cursor.positions}:
             if self._model_name not in ("", name):
                 continue
-            at = cursor.positions.get(name, 0)
+            position = cursor.positions.get(name, 0)
             model = models.get(name)
-            is_here = cursor.log == self._log
-            if name not in cursor.positions or (not at and name not in clocks):
+            is_same_log = cursor.log == self._log
+            if name not in cursor.positions or (not position and name not in clocks):
                 readers[name] = LogReader()  # the watcher has received nothing of this model
-            elif is_here and name not in cursor.with_clock:
-                if at > (model.log.end if model is not None else 0):
+            elif is_same_log and name not in cursor.with_clock:
+                if position > (model.log.end if model is not None else 0):
                     raise Gap("the cursor is ahead of the log")
-                readers[name] = LogReader(at)
+                readers[name] = LogReader(position)
             elif name not in clocks:
                 raise Gap("the cursor belongs to another run of the daemon, or to another node")
             elif cursor.cluster not in ("", self._log.rpartition(".")[2]):
@@ -395,21 +393,19 @@ class Watch(Stream):
             else:
                 # A node that has never met another one forgets deletions without raising its floor,
                 # so `check_deletions` would not notice them.
-                is_same_node = cursor.node == self.node.author.node_id.hex() and not is_here
-                if is_same_node and model is not None and at <= model.log.forgotten:
+                is_same_node = cursor.node == self.node.author.node_id.hex() and not is_same_log
+                if is_same_node and model is not None and position <= model.log.forgotten:
                     raise Gap(f"model {name} has forgotten deletions since")
-                readers[name] = LogReader(at if is_here else 0, ResumeClock(clocks[name]))
+                readers[name] = LogReader(position if is_same_log else 0, ResumeClock(clocks[name]))
         self._readers = readers
 
     def _start_over(self, reason: str) -> ChangeRow:
-        """Return a `reset` row with the reason, which invalidates everything sent before. The
-        current state follows."""
+        """Begin a snapshot, and return the `reset` row that invalidates everything sent before."""
         self._begin_snapshot()
         return live_row(self._cursor())._replace(op="reset", value=reason.encode())
 
     def _check_caught_up(self) -> None:
-        """Raise Gap if this node still lacks updates that the cursor covers. They may never
-        arrive."""
+        """Raise Gap if this node still lacks updates that the cursor covers: they may not come."""
         self.deadline_s = math.inf
         for name, reader in self._readers.items():
             model = self.node.models.get(name)
@@ -477,12 +473,12 @@ class Watch(Stream):
             read_row = self._slot_row if isinstance(model, Slots) else self._update_row
             if reader.position < end:
                 reader.check_deletions(model)
-                for at, record, source in model.log.entries(reader.position, end):
+                for position, record, source in model.log.entries(reader.position, end):
                     if len(rows) >= ROWS_MAX or size >= ROWS_BYTES or scanned >= SCAN_ENTRIES_MAX:
                         return
                     scanned += 1
-                    reader.position = at + 1
-                    row = read_row(model, reader, at, record, source, now)
+                    reader.position = position + 1
+                    row = read_row(model, reader, position, record, source, now)
                     if row is not None:
                         rows.append(row)
                         size += len(record) + len(row.cursor)  # a cursor grows with the models
@@ -494,7 +490,7 @@ class Watch(Stream):
                 and reader.position >= resume_clock.end
             ):
                 reader.resume_clock = None  # all updates to skip are behind this position
-                if not any(each.resume_clock for each in self._readers.values()):
+                if not any(other.resume_clock for other in self._readers.values()):
                     self.deadline_s = math.inf
         if self._is_in_snapshot and self._is_live():
             self._is_in_snapshot = False
@@ -503,17 +499,23 @@ class Watch(Stream):
             rows.append(live_row(self._cursor()))
 
     def _slot_row(
-        self, model: Any, reader: LogReader, at: int, record: bytes, source: Source, now: Instant
+        self,
+        model: Any,
+        reader: LogReader,
+        position: int,
+        record: bytes,
+        source: Source,
+        now: Instant,
     ) -> ChangeRow | None:
         """Return the row of a slot, or None if watchers do not see this change. Raises Gap."""
         slot = parse(record, source)
-        is_news = at >= reader.snapshot_end
+        is_new = position >= reader.snapshot_end
         has_expired = slot.expires_ms > 0 and model.has_expired(slot.slot)
         resume_clock = reader.resume_clock
         if resume_clock is not None and resume_clock.covers(slot.timestamp, source):
             if not has_expired or slot.expires_ms <= resume_clock.expired_ms:
                 return None
-        if slot.slot == CLEAR and is_news:
+        if slot.slot == CLEAR and is_new:
             raise Gap(f"model {model.name} was dropped")
         if slot.kind == OWN or not self._match(label := model.label(slot)):
             return None
@@ -523,7 +525,7 @@ class Watch(Stream):
         if not has_expired and slot.shown(now.wall_ms):
             op = "set"
             kind, value = model.value(slot)
-        elif not is_news:
+        elif not is_new:
             return None  # deleted before this watch began
         elif slot.expires_ms:
             if not has_expired:
@@ -545,16 +547,16 @@ class Watch(Stream):
         self,
         model: Scuttlebutt,
         reader: LogReader,
-        at: int,
+        position: int,
         record: bytes,
         source: Source,
         _: Instant,
     ) -> ChangeRow | None:
-        """Do the same for a type without slots: each update is shown as its type describes it."""
+        """Return the row of an update of a type without slots, as that type describes it."""
         update = Update.of(record, source)
         if reader.resume_clock is not None and reader.resume_clock.covers(update.timestamp, source):
             return None
-        if reader.history is not None and at < reader.snapshot_end:
+        if reader.history is not None and position < reader.snapshot_end:
             if (update.timestamp, source) not in reader.history:
                 return None
         key, kind, value = shown_change(model, update)
@@ -569,13 +571,13 @@ class Watch(Stream):
 
     def _cursor(self) -> str:
         """Return the cursor of the present position. Called for each row, so it has to be fast."""
-        places = [
+        positions = [
             f"{name}={reader.position}"
             if reader.resume_clock is None
             else f"{name}~={reader.position}"
             for name, reader in self._readers.items()
         ]
-        return f"{self._log}:{','.join(places)}"
+        return f"{self._log}:{','.join(positions)}"
 
 
 def live_row(cursor: str) -> ChangeRow:

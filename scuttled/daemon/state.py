@@ -77,7 +77,7 @@ class State:
             logger.warning("%s", message)
         if storage.damage:
             _log_damage(storage, begun.identity)
-        self._previous_id = begun.was
+        self._previous_id = begun.previous_id
         return begun.identity
 
     # --- the key ---
@@ -178,7 +178,7 @@ class State:
         last_timestamp = 0
         try:
             if self.flusher is not None:
-                self.flusher.save_rest()
+                self.flusher.save_remaining()
                 last_timestamp = self.flusher.node.author.hlc.last
         except BaseException:
             with suppress(StorageError):

@@ -43,11 +43,11 @@ from scuttled.transport.tls import Credentials
 
 logger = logging.getLogger(__name__)
 
-WILDCARD_HOSTS = ("0.0.0.0", "[::]")  # noqa: S104  (a peer's; it is not listened there)
+WILDCARD_HOSTS = ("0.0.0.0", "[::]")  # noqa: S104  (a peer's address; nothing is bound here)
 LINKS_MAX = 512  # incoming connections; further ones are closed at once
 SKEW_MS = 500  # difference between two clocks from which it is logged
 REFUSED_S = 2 * RETRY_MAX_S  # a peer that was refused would have tried again after this time
-REFUSED_MAX = 512  # that are remembered; beyond that, all are forgotten
+REFUSED_MAX = 512  # refusals that are remembered; beyond that, all are forgotten
 
 QUIET = (Code.LEAVING, Code.AFRESH, Code.FULL)  # normal reasons for a link to end
 
@@ -108,7 +108,7 @@ class Gossip:
     async def serve(self, stream: trio.abc.Stream) -> None:
         """Run an incoming connection, and close its stream."""
         began = self.now()
-        who = remote_name(stream)
+        remote = remote_name(stream)
         self._incoming += 1
         try:
             with self.gate.hold_place(stream) as place:
@@ -116,19 +116,20 @@ class Gossip:
                     why = f"too many connections (at most {LINKS_MAX})"
                     if place is None:
                         why = "too many pending connections from that address"
-                    logger.warning("connection from %s closed: %s", who, why, extra=FROM_STRANGERS)
+                    message = "connection from %s closed: %s"
+                    logger.warning(message, remote, why, extra=FROM_STRANGERS)
                 elif not self._leaving and (
-                    entered := await self.gate.handshake_incoming(stream, place)
+                    handshake := await self.gate.handshake_incoming(stream, place)
                 ):
-                    secured, channel = entered
+                    secured, channel = handshake
                     ends = ends_of(secured)
                     link = Link(self.node, dialled="", now=began, channel=channel, ends=ends)
                     await self.run_link(link, secured, place)
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            logger.debug("connection from %s: %s", who, describe(error))
+            logger.debug("connection from %s: %s", remote, describe(error))
         except Exception:
             # A bug that a peer can reach must not end the daemon or another link (I8).
-            logger.exception("a bug in the link with %s", who)
+            logger.exception("a bug in the link with %s", remote)
         finally:
             self._incoming -= 1
             await trio.aclose_forcefully(stream)
@@ -143,13 +144,13 @@ class Gossip:
         if self._leaving:
             await trio.aclose_forcefully(stream)
             return
-        who = remote_name(stream)
+        remote = remote_name(stream)
         outlet = StreamWriter(stream)
         wakeup = PromptWakeup(self.turn, partial(send_at_once, link, outlet, self.now))
         timer = LinkTimer(link, wakeup, self.now, self.turn)
         link.wake = wakeup.ring
         link.rearm = timer.rearm
-        self._open[link] = who
+        self._open[link] = remote
         try:
             async with stream, trio.open_nursery() as nursery:
                 nursery.start_soon(self._read, link, stream, place)
@@ -167,7 +168,7 @@ class Gossip:
             if link.ended is None:
                 link.ended = self._end_from_error(first_error(group))
         except* Exception as group:
-            logger.exception("a bug in the link with %s", who)
+            logger.exception("a bug in the link with %s", remote)
             if link.ended is None:
                 message = describe_bug(first_error(group))
                 link.ended = End(Code.PROTOCOL, message, by_peer=False)
@@ -180,7 +181,7 @@ class Gossip:
             self.neighbours.on_link_down(link)
             self._closed.ring()
             if not self.dialer.wants_tls(link):  # else it is dialled again at once
-                self.link_log.link_ended(link, who, was_up)
+                self.link_log.link_ended(link, remote, was_up)
 
     def _end_from_error(self, error: BaseException) -> End:
         """Return why a stream has broken. trio keeps the kernel's error as the cause of its own."""
@@ -194,7 +195,7 @@ class Gossip:
     async def _read(
         self, link: Link, stream: trio.abc.Stream, place: PendingConnection | None
     ) -> None:
-        who = self._open[link]
+        remote = self._open[link]
         reader = StreamReader(stream)
         is_skew_logged = False
         while link.ended is None:
@@ -215,7 +216,7 @@ class Gossip:
                 except RemoteProtocolError as error:
                     link.close(Code.PROTOCOL, error.message)
                 except Exception as error:
-                    logger.exception("a bug in the link with %s", who)
+                    logger.exception("a bug in the link with %s", remote)
                     link.close(Code.PROTOCOL, describe_bug(error))
                 if place is not None and link.peer is not None:
                     self.gate.admit(place)
@@ -223,7 +224,7 @@ class Gossip:
                 if link.up and not was_up:
                     self.dialer.on_link_up(link)
                     self.neighbours.on_link_up(link)
-                    self.link_log.link_is_up(link, who, self._open)
+                    self.link_log.link_is_up(link, remote, self._open)
                     self.dialer.encrypt_links()
                 if len(link.exchange.stopped) > stopped:
                     self.link_log.models_stopped(link, stopped)
@@ -259,19 +260,19 @@ class Gossip:
         """
         assert link.peer is not None
         member = self.node.members.known.get(link.peer.node_id)
-        said = (member.address if member is not None else "") or link.peer.address
-        host = said.rpartition(":")[0]
-        came_from = self._open.get(link, "").rpartition(":")[0]
-        if host in WILDCARD_HOSTS and came_from:
-            return f"{came_from}{said.removeprefix(host)}"
-        return said
+        advertised = (member.address if member is not None else "") or link.peer.address
+        host = advertised.rpartition(":")[0]
+        remote_host = self._open.get(link, "").rpartition(":")[0]
+        if host in WILDCARD_HOSTS and remote_host:
+            return f"{remote_host}{advertised.removeprefix(host)}"
+        return advertised
 
 
 class LinkLog:
     """Logs when the links of one node come up or end, and what is unusual about a peer.
 
     A peer that is refused tries again for ever, and so does this node. So a line is written only if
-    it says something new. Peers that were refused recently are also listed by `status`.
+    its content is new. Peers that were refused recently are also listed by `status`.
     """
 
     def __init__(self, targets: Targets, now: Callable[[], Instant]) -> None:
@@ -280,17 +281,17 @@ class LinkLog:
         # When a host that dialled us was refused last, for each reason.
         self._refused: dict[tuple[str, Code], tuple[float, End]] = {}
 
-    def link_is_up(self, link: Link, who: str, links: Iterable[Link]) -> None:
-        """Log that a link is up. `who` is the other end of its stream, `links` all links."""
+    def link_is_up(self, link: Link, remote: str, links: Iterable[Link]) -> None:
+        """Log that a link is up. `remote` is the other end of its stream, `links` all links."""
         assert link.peer is not None
-        way = f"dialled {link.dialled}" if link.dialled else f"from {who}"
+        direction = f"dialled {link.dialled}" if link.dialled else f"from {remote}"
         # If both ends have dialled, it replaces another link to the same daemon.
         peers = [other.peer for other in links if other.up and other is not link]
-        in_place = any(peer and peer.incarnation == link.peer.incarnation for peer in peers)
-        log = logger.debug if link.trial or in_place else logger.info
-        log("link to %s is up (%s)", link.peer.name, way)
+        is_replacement = any(peer and peer.incarnation == link.peer.incarnation for peer in peers)
+        log = logger.debug if link.trial or is_replacement else logger.info
+        log("link to %s is up (%s)", link.peer.name, direction)
 
-    def link_ended(self, link: Link, who: str, was_up: bool) -> None:
+    def link_ended(self, link: Link, remote: str, was_up: bool) -> None:
         end = link.ended
         if end is None or link.probe or end.code in (Code.SELF, Code.PROBED):
             return
@@ -304,7 +305,7 @@ class LinkLog:
                 log = logger.warning
             log("link to %s closed after %.0f s: %s", link.peer.name, age_s, end.text)
         elif end.code == Code.DUPLICATE:
-            logger.debug("second link with %s closed: %s", who, end.text)
+            logger.debug("second link with %s closed: %s", remote, end.text)
         elif link.dialled:
             # The dialer displays the reason of the last failure until there is another one. So the
             # same reason is not logged again.
@@ -312,21 +313,21 @@ class LinkLog:
             if peer is None or _without_numbers(peer.reason) != _without_numbers(end.text):
                 log = logger.warning if peer is None or peer.chosen is None else logger.debug
                 log("peer %s: %s", link.dialled, end.text)
-        elif end.code not in REFUSAL_HINTS or self._is_first_refusal(who, end):
+        elif end.code not in REFUSAL_HINTS or self._is_first_refusal(remote, end):
             closed = "connection from %s closed: %s"
-            logger.warning(closed, who, end.text, extra=FROM_STRANGERS)
+            logger.warning(closed, remote, end.text, extra=FROM_STRANGERS)
 
-    def _is_first_refusal(self, who: str, end: End) -> bool:
+    def _is_first_refusal(self, remote: str, end: End) -> bool:
         """Record that a node has dialled us and was refused.
 
         Returns False if it only tried again. It will do so for ever.
         """
         now_s = self._now().mono_s
-        what = (who.rpartition(":")[0], end.code)
-        before_s, _ = self._refused.get(what, (-inf, end))
+        key = (remote.rpartition(":")[0], end.code)
+        before_s, _ = self._refused.get(key, (-inf, end))
         if len(self._refused) >= REFUSED_MAX:
             self._refused.clear()
-        self._refused[what] = (now_s, end)
+        self._refused[key] = (now_s, end)
         return now_s - before_s >= REFUSED_S
 
     def refused_lately(self, now: Instant) -> list[tuple[str, End]]:
@@ -340,9 +341,9 @@ class LinkLog:
     def models_stopped(self, link: Link, known: int) -> None:
         """Log the models that stopped on a link, except the first `known`."""
         assert link.peer is not None
-        news = list(link.exchange.stopped.items())[known:]
+        latest = list(link.exchange.stopped.items())[known:]
         # A program has models, but no rows of members. That is normal.
-        stopped = [(name, message) for name, message in news if not name.startswith("_")]
+        stopped = [(name, message) for name, message in latest if not name.startswith("_")]
         if stopped:
             (name, message), *others = stopped
             more = f" (and {len(others)} other models)" if others else ""

@@ -130,7 +130,7 @@ class Prober:
         if link.dialled or link.channel.local or peer is None or PROBES not in peer.features:
             return ""
         try:
-            host = parse_address(link.ends.there).host
+            host = parse_address(link.ends.remote).host
         except ConfigError:
             return ""
         address = f"[{host}]:{peer.port}" if ":" in host else f"{host}:{peer.port}"
@@ -154,7 +154,7 @@ class Prober:
                     stream, channel = await self._gate.handshake_outgoing(
                         stream, encrypt=link.channel.encrypted, by_key=by_key
                     )
-                if not channel.may_be(link.channel):
+                if not channel.has_same_key(link.channel):
                     await trio.aclose_forcefully(stream)
                     raise RemoteProtocolError("the node there has another key")
                 now = self._environment.now()

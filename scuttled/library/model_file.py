@@ -42,7 +42,7 @@ def dump(model: Scuttlebutt) -> bytes:
 
     Raises UsageError if another thread replicates the model, since it could change meanwhile.
     """
-    model.observed.admit()
+    model.observed.check_guards()
     clock = model.clock.copy_times()
     floor = model.floor.copy_times()
     frames = [codec.encode(ClockMessage(model.name, model.data_type, clock, floor, round=1))]
@@ -120,7 +120,7 @@ def load(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> int:
             "the saved model no longer has all its deletions, which this model may have missed: "
             "load it into an empty one"
         )
-    model.observed.admit()
+    model.observed.check_guards()
     if len(model.clock):
         # Versions without this limit may have written a file with too many sources. It can still be
         # loaded into an empty model, although that cannot be exchanged with peers.

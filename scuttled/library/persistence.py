@@ -114,7 +114,7 @@ class StateDirectory:
             return "the last program did not close the directory: its latest writes may be lost"
         if last_run is None:
             return f"{self.path / ENDED} is missing or damaged"
-        if last_run.places != self._directory.found:
+        if last_run.places != self._directory.initial_places:
             return "the directory was copied or restored from a backup"
         names = sorted(last_run.digests.keys() | self._digests.keys())
         changed = [name for name in names if last_run.digests.get(name) != self._digests.get(name)]

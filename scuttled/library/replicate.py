@@ -222,7 +222,7 @@ class _StreamLink:
         """Run the link until it ends. Raises what callbacks raise."""
         models = self._models.values()
         for model in models:
-            model.observed.admit()  # raises if another thread replicates the model
+            model.observed.check_guards()  # raises if another thread replicates the model
         self.link.wake = self._wakeup.ring
         self.link.rearm = self._timer.rearm
         changed = self.link.exchange.model_changed

@@ -41,7 +41,7 @@ def made_by(slot: Slot) -> Source:
 
 def fresh_slot(author: Author, now_ms: int) -> bytes:
     """Return a new slot, named after the timestamp that the author's next write will get."""
-    return entry_slot(author.hlc.coming(now_ms), author.source)
+    return entry_slot(author.hlc.peek(now_ms), author.source)
 
 
 class Entries(Slots):

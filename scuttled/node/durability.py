@@ -10,7 +10,7 @@ what the disk does:
            <----------------           (a mark says so on disk)
           set_failure("")
 
-While the disk fails, writes of users are rejected, and those under way wait; reads go on. If the
+While the disk fails, writes of users are rejected, and pending ones wait; reads go on. If the
 disk is full, writes that free something are accepted. While the node *relays*, it sends updates
 although they are not saved. This is safe because the mark makes the next start begin a new life.
 """
@@ -81,10 +81,9 @@ class Durability:
         self._dirty: dict[str, Scuttlebutt] = {}
         # How many contexts of `atomically` hold back each model. A model is not saved meanwhile.
         self._held: Counter[str] = Counter()
-        # The clock on disk. It is at or above the timestamp of every saved update of this node
-        # (I1).
+        # The hlc on disk. No saved update of this node has a higher timestamp (I1).
         self._hlc_saved = author.hlc.last
-        # The life of this node in the database. The journal takes nothing of another one.
+        # The life of this node in the database. The journal takes no updates of another life.
         self._life_in_database = author.life
 
     # --- what is new ---
@@ -252,8 +251,8 @@ class Durability:
     @property
     def is_settled(self) -> bool:
         """Whether storage is ready for a model to be replaced."""
-        under_way = any(model.log.storage.replaced for model in self.models.values())
-        return not (self.failure or self.relays_unsaved or under_way)
+        is_replacing = any(model.log.storage.replaced for model in self.models.values())
+        return not (self.failure or self.relays_unsaved or is_replacing)
 
     def note_hlc_lowered(self) -> None:
         """Have a lower clock saved, because the future was taken back."""

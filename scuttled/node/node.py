@@ -5,7 +5,7 @@ update of a peer both end in `accepted`, which wakes watchers and storage. When 
 the update, the links are woken: nothing is sent that is not on disk (I5). Waking a reader only
 notifies it, and does no work.
 
-What concerns one subject is in one part of the node, and callers use that part directly:
+Each subject has its own component of the node, and callers use that component directly:
 `node.members.known`, `node.durability.check_writable()`, `node.trust.expel(...)`.
 """
 
@@ -65,7 +65,7 @@ from scuttled.version import __version__
 DEFAULT_MODEL = "default"
 MODELS_MAX = 1024
 CHECK_S = 1.0  # between checks of the members' rows, and of deletions to collect
-CHECK_MIN_S = 0.9  # the same, less the time by which one of them may be late
+CHECK_MIN_S = 0.9  # the shortest interval: the previous check may have been late
 PRUNE_INTERVAL_MS = 60_000  # between removals of rows that were deleted long ago
 SLEPT_S = 60.0  # a machine that was suspended for this long is expected to sleep again
 CHECK_SOON_S = 0.25  # while answers of members are awaited
@@ -136,7 +136,7 @@ class Node(Host[Link]):
         self.replaced = ReplacedStates()
         self._rollbacks = RollbackDetection(self.models, author)
         # By model, the end of its log when it was loaded.
-        self._begun_at: dict[str, int] = {}
+        self._loaded_ends: dict[str, int] = {}
         # Describes the older node that has our id, or "" if there is none. The owner of the node
         # then takes another id and calls `change_id`.
         self.duplicate_id = ""
@@ -168,12 +168,12 @@ class Node(Host[Link]):
                     f"model '{model.name}' on disk has an unknown data type: {model.data_type:.40}",
                     hint="scuttled serve --types PACKAGE.MODULE:CLASS",
                 )
-            held = self.models.get(model.name)
-            if held is None:
-                held = self._open(model.name, model.data_type)
-            elif held.data_type != model.data_type:
+            loaded = self.models.get(model.name)
+            if loaded is None:
+                loaded = self._open(model.name, model.data_type)
+            elif loaded.data_type != model.data_type:
                 raise DataError(f"model '{model.name}' on disk is a {model.data_type}, not a map")
-            held.restore(
+            loaded.restore(
                 model.positions,
                 model.records,
                 model.sources,
@@ -182,7 +182,7 @@ class Node(Host[Link]):
                 model.marks,
                 model.in_database,
             )
-        self._begun_at = {name: model.log.end for name, model in self.models.items()}
+        self._loaded_ends = {name: model.log.end for name, model in self.models.items()}
         self._rollbacks.begin(wall_ms)
         hlc_ms = self.author.hlc.last // TICKS_PER_MS
         self.members.begin(hlc_ms, wall_ms)
@@ -211,10 +211,10 @@ class Node(Host[Link]):
 
     def model(self, name: str) -> Scuttlebutt:
         """Return an existing model. Raises Refused if there is none of that name."""
-        found = self.models.get(name)
-        if found is None:
+        model = self.models.get(name)
+        if model is None:
             raise Refused(f"no model '{name:.80}'")
-        return found
+        return model
 
     def create(self, name: str, data_type: str) -> bool:
         """Create a model. Returns False if it exists. Raises Refused if it has another type."""
@@ -384,12 +384,11 @@ class Node(Host[Link]):
         # The machine may have been reset to a snapshot while it ran.
         self._rollbacks.begin(now.wall_ms)
         for model in self._slot_models():
-            # A key that had expired by the old time stays expired, whether that was announced or
-            # not.
+            # A key that had expired by the old time stays expired, even if not yet announced.
             changed = False
             while model.expire(now.wall_ms - jump_ms):
                 changed = True
-            since = self._begun_at.get(model.name, 0)
+            since = self._loaded_ends.get(model.name, 0)
             changed |= renew_leases(model, since, jump_ms, now.wall_ms)
             changed |= keep_ended(model, now.wall_ms, self.time.previously_skipped)
             if changed:
@@ -447,22 +446,23 @@ class Node(Host[Link]):
             self.maintenance.wake()
 
     def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
-        mine = self.author.source
-        if not self._rollbacks.is_forgotten(model, times.get(mine, 0)):
+        own_source = self.author.source
+        if not self._rollbacks.is_forgotten(model, times.get(own_source, 0)):
             return
-        most = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS  # a peer's value, so limited (I9)
-        claim_less = self._rollbacks.give_up(times, now.wall_ms, most)
-        for held in claim_less:
-            self.accepted(held, urgent=False)
+        # The peer's times are not trusted beyond the allowed skew (I9).
+        max_time = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
+        lowered_models = self._rollbacks.give_up(times, now.wall_ms, max_time)
+        for lowered in lowered_models:
+            self.accepted(lowered, urgent=False)
         self.notices.warn(
-            f"a peer has newer updates of {source_text(mine)} than this node (state restored or "
-            f"lost?): continuing as {source_text(self.author.source)}"
+            f"a peer has newer updates of {source_text(own_source)} than this node "
+            f"(state restored or lost?): continuing as {source_text(self.author.source)}"
         )
         self._announce(now.wall_ms)
-        # They stay open: a peer's message ends no other link (I8).
+        # The links stay open: a peer's message ends no other link (I8).
         for link in tuple(self.links.values()):
-            for held in claim_less:
-                link.exchange.restart(held)
+            for lowered in lowered_models:
+                link.exchange.restart(lowered)
 
     # --- members ---
 
@@ -485,18 +485,19 @@ class Node(Host[Link]):
     # --- requests of links; see Host ---
 
     def hello(self, now: Instant) -> Hello:
-        me = self.settings
+        settings = self.settings
         node_id = self.author.node_id
         features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, *((TLS,) if self.trust else ()))
         return Hello(
-            *PROTOCOL, me.cluster, node_id, me.incarnation, me.name, self.addresses.best,
-            __version__, now.wall_ms, features, me.began_ms, port=self.addresses.port,
+            *PROTOCOL, settings.cluster, node_id, settings.incarnation, settings.name,
+            self.addresses.best, __version__, now.wall_ms, features, settings.began_ms,
+            port=self.addresses.port,
         )  # fmt: skip
 
     def on_connected(self, link: Link, now: Instant) -> None:
         assert link.peer is not None
         if not link.dialled and link.peer.dialled:
-            self.addresses.confirm(link.peer.dialled, link.ends.here, now.mono_s)
+            self.addresses.confirm(link.peer.dialled, link.ends.local, now.mono_s)
 
     def establish(self, link: Link, now: Instant) -> None:
         assert link.peer is not None
@@ -506,9 +507,9 @@ class Node(Host[Link]):
         # Of two links between the same nodes, one stays.
         other = self.links.get(peer.node_id)
         if other is not None and other.peer and other is not link and other.ended is None:
-            again = peer.incarnation != other.peer.incarnation
+            restarted = peer.incarnation != other.peer.incarnation
             smaller = self.author.node_id < peer.node_id
-            if not replaces_link(link.dialled, other.dialled, restarted=again, smaller=smaller):
+            if not replaces_link(link.dialled, other.dialled, restarted=restarted, smaller=smaller):
                 raise Refusal(Code.DUPLICATE, f"{peer.name} is already linked")
             other.close(*replacement_reason(other.peer, peer))
         self.links[peer.node_id] = link
@@ -526,7 +527,7 @@ class Node(Host[Link]):
         """Record that a link has ended."""
         if link.peer is not None and self.links.get(link.peer.node_id) is link:
             del self.links[link.peer.node_id]
-            if link.exchange.eager and link.supports(LAZY):  # not that of a program
+            if link.exchange.eager and link.supports(LAZY):  # a program's link lacks LAZY
                 # It may have been the only link that sent updates at once. Let all others do so
                 # until it is clear again which one is the fastest.
                 for other in self.links.values():
@@ -572,11 +573,10 @@ class Node(Host[Link]):
         return model
 
     def cluster_size(self, model: Scuttlebutt) -> int:
-        """Return how many members have everything that was collected here.
+        """Return the number of members that cover the floor of the model.
 
-        None of them is below the floor. This is the number at the time of collection. When two
-        clusters meet, each node soon knows all members of both, and the current number would
-        include some that are below it.
+        They were counted when the floor last rose. When two clusters meet, each node soon knows all
+        members of both, so the current number would include some that are below the floor.
         """
         return model.sharers if len(model.floor) else self.members.count(self.wall_ms)
 
@@ -610,19 +610,19 @@ class Node(Host[Link]):
         else:
             self.queries.receive(link, message, now)
 
-    def reset(self, link: Link, model: Scuttlebutt, whole: Scuttlebutt, now: Instant) -> None:
+    def reset(self, link: Link, model: Scuttlebutt, snapshot: Scuttlebutt, now: Instant) -> None:
         """Replace a model by a peer's whole state. All sessions then start again, on new links.
 
         If the model was empty, nothing that was sent about it is wrong now. Then only the sessions
         of this model start again.
         """
-        assert isinstance(model, Slots) and isinstance(whole, Slots) and link.peer  # noqa: PT018
-        under_way = model.log.storage.replaced
-        was_empty = not (len(model.clock) or len(model.floor) or model.log.live or under_way)
-        # Otherwise the previous state is not on disk yet. The RESET is repeated later.
-        if not under_way:
+        assert isinstance(model, Slots) and isinstance(snapshot, Slots) and link.peer  # noqa: PT018
+        is_replacing = model.log.storage.replaced
+        was_empty = not (len(model.clock) or len(model.floor) or model.log.live or is_replacing)
+        # If the previous RESET is not on disk yet, this one is dropped and repeated later.
+        if not is_replacing:
             report = Rejoined(model.name, link.peer.name, now.wall_ms)
-            discarded = rejoin(model, whole, self.author, self.settings.rejoin, report)
+            discarded = rejoin(model, snapshot, self.author, self.settings.rejoin, report)
             self.replaced.discarded.append(discarded)
             self.flow_control.count(model.data_type, report.taken)
             if was_empty:

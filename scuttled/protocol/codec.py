@@ -76,20 +76,20 @@ def _unexpected(value: object, expected: str) -> RemoteProtocolError:
     return RemoteProtocolError(f"{value!r:.60} is not {expected}")
 
 
-def _integer(most: int, least: int = 0) -> Reader:
+def _integer(maximum: int, minimum: int = 0) -> Reader:
     def read(value: object) -> int:
-        if type(value) is not int or not least <= value <= most:
-            raise _unexpected(value, f"a whole number from {least} to {most}")
+        if type(value) is not int or not minimum <= value <= maximum:
+            raise _unexpected(value, f"a whole number from {minimum} to {maximum}")
         return value
 
     return read
 
 
-def _rate(least: float) -> Reader:
+def _rate(minimum: float) -> Reader:
     def read(value: object) -> float:
         # A NaN fails the comparison.
-        if type(value) not in (int, float) or not least <= value <= RATE_MAX:  # type: ignore[operator]
-            raise _unexpected(value, f"a rate from {least:g} to {RATE_MAX:g}")
+        if type(value) not in (int, float) or not minimum <= value <= RATE_MAX:  # type: ignore[operator]
+            raise _unexpected(value, f"a rate from {minimum:g} to {RATE_MAX:g}")
         return float(value)  # type: ignore[arg-type]
 
     return read
@@ -165,33 +165,33 @@ def _optional(read: Reader) -> Reader:
     return lambda value: None if value is None else read(value)
 
 
-def _list(read: Reader, most: int, make: Callable[[Iterator[Any]], Any] = list) -> Reader:
+def _list(read: Reader, limit: int, factory: Callable[[Iterator[Any]], Any] = list) -> Reader:
     def read_list(value: object) -> Any:
-        if not isinstance(value, list) or len(value) > most:
-            raise _unexpected(value, f"a list of at most {most}")
-        return make(map(read, value))
+        if not isinstance(value, list) or len(value) > limit:
+            raise _unexpected(value, f"a list of at most {limit}")
+        return factory(map(read, value))
 
     return read_list
 
 
-def _map(read_key: Reader, read_value: Reader, most: int = FRAME_BYTES_MAX) -> Reader:
+def _map(read_key: Reader, read_value: Reader, limit: int = FRAME_BYTES_MAX) -> Reader:
     def read_map(value: object) -> dict[Any, Any]:
-        if not isinstance(value, dict) or len(value) > most:
-            raise _unexpected(value, f"a map of at most {most}")
+        if not isinstance(value, dict) or len(value) > limit:
+            raise _unexpected(value, f"a map of at most {limit}")
         return dict(zip(map(read_key, value), map(read_value, value.values()), strict=True))
 
     return read_map
 
 
-def _fields(make: Callable[..., Any], *readers: Reader) -> Reader:
-    """Return a reader of a list that has the fields of `make`, in the same order."""
+def _fields(factory: Callable[..., Any], *readers: Reader) -> Reader:
+    """Return a reader of a list that has the fields of `factory`, in the same order."""
 
     def read_fields(value: object) -> Any:
         if not isinstance(value, list):
             raise _unexpected(value, f"a list of {len(readers)} fields")
         fields = list(map(call, readers, value))
         try:
-            return make(*fields)
+            return factory(*fields)
         except TypeError:  # the last fields of some messages are optional
             raise RemoteProtocolError(f"too few fields: {len(value)}") from None
 
@@ -238,7 +238,7 @@ _report = _fields(
     _rate(0.0),
     _optional(_rate(-RATE_MAX)),
     _list(_bottleneck, BOTTLENECKS_MAX, tuple),
-    _integer(PEERS_MAX, least=1),
+    _integer(PEERS_MAX, minimum=1),
 )
 _flows = _map(_label, _report, TYPES_MAX)
 
@@ -275,8 +275,8 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
     RESPONSE: (Response, (_bytes8, _number, _map(_node_id, _reply))),
     PACE: (PaceMessage, (_flag,)),
 }  # fmt: skip
-_TYPES = {make: kind for kind, (make, _) in _MESSAGES.items()}
-_READERS = {kind: _fields(make, *readers) for kind, (make, readers) in _MESSAGES.items()}
+_TYPES = {factory: kind for kind, (factory, _) in _MESSAGES.items()}
+_READERS = {kind: _fields(factory, *readers) for kind, (factory, readers) in _MESSAGES.items()}
 # How many fields at the end are left out if the last one is empty. Older releases do not know them.
 _OPTIONAL_FIELDS: dict[type, int] = {ClockMessage: 3, Ping: 1, Pong: 1}
 
@@ -353,12 +353,12 @@ class Frames:
         }
 
 
-def _oversize(data: bytes, size: int, most: int) -> RemoteProtocolError:
+def _oversize(data: bytes, size: int, limit: int) -> RemoteProtocolError:
     """Return the error for a frame that is too large.
 
     If another program has dialled the port, the message names its protocol.
     """
-    message = f"frame of {size} bytes, at most {most}"
+    message = f"frame of {size} bytes, at most {limit}"
     if data[:4] in (b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI"):
         message = f"{message}: this is HTTP, but the port expects scuttled"
     elif data[:2] == b"\x16\x03":

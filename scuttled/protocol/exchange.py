@@ -123,11 +123,10 @@ class Exchange:
         self.host = host
         self.link = link
         self.sessions: dict[str, Session] = {}
-        # Models that ended on this link, with the reason; at most STOPPED_MAX. They have no
-        # session.
+        # Models that ended on this link and have no session, with the reason; at most STOPPED_MAX.
         self.stopped: dict[str, str] = {}
-        # Sent before all else: for each model that this end refuses, why it has stopped; and under
-        # None the mode that this end wants. A later message replaces an earlier one.
+        # Messages that are sent first: by name, the ERROR for each model that this end refuses;
+        # under None, the mode that this end wants. A later message replaces an earlier one.
         self._priority_messages: dict[str | None, ErrorMessage | PaceMessage] = {}
         # Sessions that are not at rest, in the order in which they are served. A write changes one
         # of perhaps a thousand models, so everything below looks at these only.
@@ -173,8 +172,8 @@ class Exchange:
 
     def lag_s(self, now: Instant) -> float:
         """Return for how many seconds the oldest unacknowledged update has waited, or 0."""
-        users = (s for s in self.sessions.values() if not s.model.is_system)
-        return max((s.flight.lag_s(now.mono_s) for s in users), default=0.0)
+        user_sessions = (s for s in self.sessions.values() if not s.model.is_system)
+        return max((s.flight.lag_s(now.mono_s) for s in user_sessions), default=0.0)
 
     def is_below(self, limit: int) -> bool:
         """Return whether the peer has reported clocks, and none beyond the timestamp `limit`."""
@@ -324,10 +323,10 @@ class Exchange:
     def receive_reset(self, message: Reset, now: Instant) -> None:
         """Gather a part of the peer's state. Hand the state to the node once it is complete."""
         if (session := self.sessions.get(message.model)) is not None:
-            whole = session.receive_reset(message, now)
+            snapshot = session.receive_reset(message, now)
             self._note_received(session, message, now)
-            if whole is not None:
-                self.host.reset(self.link, session.model, whole, now)
+            if snapshot is not None:
+                self.host.reset(self.link, session.model, snapshot, now)
             elif session.receipts.due:
                 self._schedule_have(session)
 
@@ -371,7 +370,7 @@ class Exchange:
     def _session_to_wait_for(self, session: Session, now_s: float) -> Session | None:
         """Return the session on another link for which the CLOCK of `session` has to wait."""
         knows_peer = session.their_clock is not None
-        may_bring_news = self.link.receives and (not knows_peer or session.lacks_some())
+        may_bring_news = self.link.receives and (not knows_peer or session.lacks_updates())
         if session.sends_all or not may_bring_news:
             return None
         for exchange in self._others():
@@ -433,7 +432,7 @@ class Exchange:
             self._send_mode()
 
     def _is_dispensable(self) -> bool:
-        """Return whether another link is eager, and leads to a node that may know others."""
+        """Return whether another link is eager, and leads to a daemon, which forwards updates."""
         return any(other.eager and other.link.supports(LAZY) for other in self._others())
 
     def _send_mode(self) -> None:
@@ -474,7 +473,7 @@ class Exchange:
             session.send_s = -inf
             self.link.wake()
         elif session.send_s == inf or session.waits_at < session.cursor:
-            # The peer has what waited before. `timers` knows the time, and starts another wait.
+            # The peer has the updates that waited before. `timers` starts the next delay.
             session.send_s = inf
             session.waits_at = session.cursor
             self.link.rearm()
@@ -488,16 +487,16 @@ class Exchange:
 
     def _schedule_have(self, session: Session) -> None:
         self._active[session.model.name] = session
-        if session.receipts.is_urgent or self._sends_haves(-inf):
+        if session.receipts.is_urgent or self._are_haves_due(-inf):
             self.link.wake()
         elif self._ack_s == inf or self._ack_s < self.link.armed_s:
-            self.link.rearm()  # `timers` knows the time, and starts a delay if there is none
+            self.link.rearm()  # `timers` has the current time, and starts the delay if necessary
 
     def _begin_ack_delay(self, now_s: float) -> None:
         if self._ack_s == inf:
             self._ack_s = (now_s + HAVE_DELAY_S) // HAVE_STEP_S * HAVE_STEP_S
 
-    def _sends_haves(self, now_s: float) -> bool:
+    def _are_haves_due(self, now_s: float) -> bool:
         """Return whether the delay of acknowledgements is over, or much data has arrived."""
         return self._ack_s <= now_s or self.link.bytes_in - self._acked_bytes >= HAVE_BYTES
 
@@ -513,14 +512,14 @@ class Exchange:
             frames += map(codec.encode, self._priority_messages.values())
             budget -= sum(map(len, frames))
             self._priority_messages.clear()
-        haves = self._sends_haves(now.mono_s)
+        haves_due = self._are_haves_due(now.mono_s)
         for name, session in list(self._active.items()):
             if session.clock_due and not self.host.holds_back:
                 frames.append(codec.encode(self._start_round(session, now)))
-            if session.receipts.due and (haves or session.receipts.is_urgent):
+            if session.receipts.due and (haves_due or session.receipts.is_urgent):
                 if (have := session.receipts.next(session.round)) is not None:
                     frames.append(codec.encode(have))
-                if haves:
+                if haves_due:
                     self._ack_s = inf
                     self._acked_bytes = self.link.bytes_in
             if session.send_s != -inf or session.flight.paused(now.mono_s):

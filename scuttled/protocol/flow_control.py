@@ -48,7 +48,7 @@ from scuttled.protocol.codec import BOTTLENECKS_MAX, RATE_MAX, TYPES_MAX
 from scuttled.protocol.messages import Bottleneck, FlowReport
 from scuttled.replica.update import NodeId
 
-# --- the law of one rate ---
+# --- exchange and adaptation of one rate ---
 
 # Part of its rate that a node keeps after a round that did not fit.
 ALPHA = 0.9
@@ -80,15 +80,15 @@ PAPER = Tuning()
 DAEMON = Tuning(under_rounds=3, rise=0.02, acceleration=1.75, free_rounds=30)
 
 
-def exchange(mine: Rates, theirs: Rates) -> float:
-    """Return the rate allowed to `mine` after the exchange. The other end gets the rest."""
-    total = mine.allowed + theirs.allowed
-    rest = total - mine.wanted - theirs.wanted
+def exchange(ours: Rates, theirs: Rates) -> float:
+    """Return the rate allowed to `ours` after the exchange. The other end gets the rest."""
+    total = ours.allowed + theirs.allowed
+    surplus = total - ours.wanted - theirs.wanted
     half = total / 2
-    if rest >= 0:
-        return mine.wanted + rest / 2
-    if mine.wanted < half:
-        return mine.wanted
+    if surplus >= 0:
+        return ours.wanted + surplus / 2
+    if ours.wanted < half:
+        return ours.wanted
     if theirs.wanted < half:
         return total - theirs.wanted
     return half
@@ -117,14 +117,14 @@ class Flow:
         """True if there is a limit at all."""
         return self.allowed < inf
 
-    def exchange_rates(self, mine: Rates, theirs: Rates, *, share: float = 1.0) -> None:
-        """Apply an exchange: `mine` are the rates that the peer got, `theirs` those that it sent.
+    def exchange_rates(self, ours: Rates, theirs: Rates, *, share: float = 1.0) -> None:
+        """Apply an exchange: `ours` are the rates that the peer got, `theirs` those that it sent.
 
         Both must belong to the same exchange, and both ends must use the same `share`. Nothing
         changes if either end has no limit.
         """
-        if max(self.allowed, mine.allowed, theirs.allowed) < inf:
-            self.allowed += (exchange(mine, theirs) - mine.allowed) * share
+        if max(self.allowed, ours.allowed, theirs.allowed) < inf:
+            self.allowed += (exchange(ours, theirs) - ours.allowed) * share
 
     def next_round(self, *, over: bool, part: float = 1.0, used: float | None = None) -> None:
         """End a round.
@@ -181,7 +181,7 @@ class TypeFlow(Flow):
         super().__init__(wanted=0.0)
         self.total_per_s = 0.0  # of all nodes, as seen here
         self.held = False  # a writer had to wait in this round
-        self._steered_s = -inf
+        self._corrected_s = -inf
         # The latest bottleneck of each node, and when it was received (monotonic).
         self._bottlenecks: dict[NodeId, tuple[Bottleneck, float]] = {}
 
@@ -197,8 +197,8 @@ class TypeFlow(Flow):
 
     def bottlenecks(self, now_s: float, within_s: float = FRESH_S) -> list[Bottleneck]:
         """Return the bottlenecks of the last `within_s` seconds, the narrowest first."""
-        found = [each for each, at_s in self._bottlenecks.values() if now_s - at_s < within_s]
-        return sorted(found, key=lambda bottleneck: bottleneck.per_s)
+        recent = [report for report, at_s in self._bottlenecks.values() if now_s - at_s < within_s]
+        return sorted(recent, key=lambda bottleneck: bottleneck.per_s)
 
     def narrowest(self, now_s: float, within_s: float = FRESH_S) -> Bottleneck | None:
         """Return the bottleneck with the lowest rate, or None."""
@@ -232,13 +232,13 @@ class TypeFlow(Flow):
             bottleneck = self.narrowest(now_s, KNOWN_S)
             if bottleneck is not None and total_per_s > bottleneck.per_s:
                 bottleneck = None
-        if bottleneck is not None and now_s - self._steered_s >= HOLD_S:
+        if bottleneck is not None and now_s - self._corrected_s >= HOLD_S:
             per_s = bottleneck.per_s
             if total_per_s > per_s:
-                self._steered_s = now_s
+                self._corrected_s = now_s
                 self.next_round(over=True, part=per_s / total_per_s, used=own_per_s)
             elif self.limited:
-                self._steered_s = now_s
+                self._corrected_s = now_s
                 self.approach(per_s / max(total_per_s, LEAST_PER_S))
         self._bottlenecks = {n: s for n, s in self._bottlenecks.items() if now_s - s[1] < KNOWN_S}
 
@@ -286,11 +286,11 @@ class FlowControl:
                 for bottleneck in report.bottlenecks:
                     flow.note(bottleneck, now_s)
 
-    def exchange_rates(self, mine: dict[str, FlowReport], theirs: dict[str, FlowReport]) -> None:
-        """Exchange rates with a peer, which got the reports `mine` and sent `theirs`."""
-        for name in mine.keys() & theirs.keys():
-            share = 1 / max(mine[name].peers, theirs[name].peers)
-            self.flows[name].exchange_rates(_rates(mine[name]), _rates(theirs[name]), share=share)
+    def exchange_rates(self, ours: dict[str, FlowReport], theirs: dict[str, FlowReport]) -> None:
+        """Exchange rates with a peer, which got the reports `ours` and sent `theirs`."""
+        for name in ours.keys() & theirs.keys():
+            share = 1 / max(ours[name].peers, theirs[name].peers)
+            self.flows[name].exchange_rates(_rates(ours[name]), _rates(theirs[name]), share=share)
 
 
 def _rates(report: FlowReport) -> Rates:

@@ -40,7 +40,7 @@ class Channel(NamedTuple):
     certificate: PeerCertificate | None = None  # if set, a PROOF tells the node's key
     own_certificate: bytes = b""  # digest of the PKI certificate that this end has shown, if any
 
-    def may_be(self, other: "Channel") -> bool:
+    def has_same_key(self, other: "Channel") -> bool:
         """Return whether both channels have proven the same key, so that they may reach one node.
 
         With certificates, the keys of these are compared: the node's own key follows later, in a
@@ -62,8 +62,8 @@ PLAIN = Channel()
 class Ends(NamedTuple):
     """The addresses of both ends of a stream, as this node sees them; "" if not known."""
 
-    there: str = ""  # address of the other end, which our HELLO reports to it
-    here: str = ""  # this machine's own address at which the stream ends
+    remote: str = ""  # address of the other end, which our HELLO reports to it
+    local: str = ""  # this machine's own address at which the stream ends
     dialled: str = ""  # the resolved address that this node dialled
 
 
@@ -95,10 +95,10 @@ def check_proven(channel: Channel, theirs: Hello) -> None:
     Raises Refusal if it is invalid, does not cover the name of the peer, or came without a PROOF of
     the node's key.
     """
-    shown = channel.certificate
-    if shown is None:
+    certificate = channel.certificate
+    if certificate is None:
         return
-    if fault := shown.fault or shown.misnamed(theirs.name):
+    if fault := certificate.fault or certificate.misnamed(theirs.name):
         raise Refusal(Code.CERTIFICATE, fault)
     if not channel.key:
         raise Refusal(
@@ -107,34 +107,34 @@ def check_proven(channel: Channel, theirs: Hello) -> None:
         )
 
 
-def check_hello(mine: Hello, theirs: Hello, max_skew_ms: int) -> None:
+def check_hello(ours: Hello, theirs: Hello, max_skew_ms: int) -> None:
     """Raise Refusal if the two nodes may not be linked. The message makes sense at both ends."""
-    if theirs.cluster != mine.cluster:
+    if theirs.cluster != ours.cluster:
         raise Refusal(
-            Code.CLUSTER, f"'{theirs.cluster}' and '{mine.cluster}' are different clusters"
+            Code.CLUSTER, f"'{theirs.cluster}' and '{ours.cluster}' are different clusters"
         )
-    if max(mine.oldest, theirs.oldest) > min(mine.newest, theirs.newest):
+    if max(ours.oldest, theirs.oldest) > min(ours.newest, theirs.newest):
         raise Refusal(
             Code.VERSION,
             f"no common protocol: {theirs.name} speaks {theirs.oldest} to {theirs.newest}, "
-            f"{mine.name} {mine.oldest} to {mine.newest}",
+            f"{ours.name} {ours.oldest} to {ours.newest}",
         )
-    if theirs.node_id == mine.node_id:
-        if theirs.incarnation == mine.incarnation:
+    if theirs.node_id == ours.node_id:
+        if theirs.incarnation == ours.incarnation:
             raise Refusal(Code.SELF, "that address is this node")
-        message = _describe_duplicate(mine, theirs)
-        if (mine.began_ms, mine.incarnation) > (theirs.began_ms, theirs.incarnation):
+        message = _describe_duplicate(ours, theirs)
+        if (ours.began_ms, ours.incarnation) > (theirs.began_ms, theirs.incarnation):
             raise DuplicateId(
-                mine.node_id, f"{message}; {mine.name} started later and takes another id"
+                ours.node_id, f"{message}; {ours.name} started later and takes another id"
             )
         raise Refusal(Code.TWIN, f"{message}; {theirs.name} started later and must take another id")
-    skew = theirs.wall_ms - mine.wall_ms
+    skew = theirs.wall_ms - ours.wall_ms
     if abs(skew) > max_skew_ms or SKEWED in theirs.features:
-        way = "ahead of" if skew > 0 else "behind"
+        direction = "ahead of" if skew > 0 else "behind"
         raise Refusal(
             Code.SKEW,
-            f"the clock of {theirs.name} is {abs(skew) / 1000:.1f} s {way} that of {mine.name} "
-            f"(allowed: {max_skew_ms / 1000:.0f} s)",
+            f"the clock of {theirs.name} is {abs(skew) / 1000:.1f} s {direction} that of "
+            f"{ours.name} (allowed: {max_skew_ms / 1000:.0f} s)",
         )
 
 
@@ -147,11 +147,11 @@ DONE = "done"
 SKEWED = "skewed"
 
 
-def directions(mine: Hello, theirs: Hello) -> tuple[bool, bool]:
+def directions(ours: Hello, theirs: Hello) -> tuple[bool, bool]:
     """Return whether updates go out on this link, and whether they come in."""
     return (
-        RECEIVE_ONLY not in mine.features and SEND_ONLY not in theirs.features,
-        SEND_ONLY not in mine.features and RECEIVE_ONLY not in theirs.features,
+        RECEIVE_ONLY not in ours.features and SEND_ONLY not in theirs.features,
+        SEND_ONLY not in ours.features and RECEIVE_ONLY not in theirs.features,
     )
 
 
@@ -170,9 +170,9 @@ def replacement_reason(old: Hello, new: Hello) -> tuple[Code, str]:
     return Code.DUPLICATE, "replaced by another link"
 
 
-def _describe_duplicate(one: Hello, other: Hello) -> str:
+def _describe_duplicate(first: Hello, second: Hello) -> str:
     return (
-        f"two live nodes have the id {one.node_id.hex()}: {one.name} and {other.name} "
+        f"two live nodes have the id {first.node_id.hex()}: {first.name} and {second.name} "
         "(was a state directory copied?)"
     )
 
@@ -199,23 +199,23 @@ def check_floor(times: dict[Source, int], floor: dict[Source, int], model: str) 
         )
 
 
-def resetting_end(mine: ClockMessage, peers: ClockMessage) -> Literal["i", "peer"] | None:
+def resetting_end(ours: ClockMessage, theirs: ClockMessage) -> Literal["us", "peer"] | None:
     """Return which end has to take over the other's state, if any. Both ends agree on it.
 
     It is the end below the other's floor. If each lies below the other's, two clusters meet. Then
     the one with fewer members resets; at a tie the one with fewer updates; then the one with the
     lesser floor.
     """
-    i_am_below = lies_below(mine, peers)
-    peer_is_below = lies_below(peers, mine)
-    if i_am_below and peer_is_below:  # their floors differ: no end lies below its own floor
-        i_am_below = _size(mine) < _size(peers)
-    if i_am_below:
-        return "i"
+    we_are_below = lies_below(ours, theirs)
+    peer_is_below = lies_below(theirs, ours)
+    if we_are_below and peer_is_below:  # their floors differ: no end lies below its own floor
+        we_are_below = _cluster_rank(ours) < _cluster_rank(theirs)
+    if we_are_below:
+        return "us"
     return "peer" if peer_is_below else None
 
 
-def _size(clock: ClockMessage) -> tuple[int, int, list[tuple[int, Source]]]:
+def _cluster_rank(clock: ClockMessage) -> tuple[int, int, list[tuple[int, Source]]]:
     """Return the key by which two clusters are compared.
 
     It depends on the state, not on the node. If it were the node's id, two states could replace
@@ -229,8 +229,8 @@ def replaces_link(new_dialled: str, old_dialled: str, *, restarted: bool, smalle
     """Return whether a new link between two nodes replaces the old one.
 
     `new_dialled` and `old_dialled` are the addresses that this node dialled, or "" if the peer
-    dialled. `restarted` tells that the peer was restarted since, so that the old link is dead.
-    `smaller` tells that our node id is the smaller one.
+    dialled. `restarted` means that the peer was restarted since, so that the old link is dead.
+    `smaller` means that our node id is the smaller one.
 
     If both nodes dialled, both keep the link that the smaller id has dialled. If one node dialled
     twice, it decides: it keeps its old link, and the other end receives nothing on the new one

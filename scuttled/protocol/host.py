@@ -23,7 +23,7 @@ class End(NamedTuple):
 
 
 class Gate:
-    """Decides which peers may be linked. This one, of a host without keys, admits all.
+    """Decides which peers may be linked. This base class, for a host without keys, admits all.
 
     All methods raise Refusal if the answer is no.
     """
@@ -134,8 +134,8 @@ class Host(ABC, Generic[LinkT]):
         return {}
 
     @abstractmethod
-    def reset(self, link: LinkT, model: Scuttlebutt, whole: Scuttlebutt, now: Instant) -> None:
-        """Replace `model` by `whole`, the complete state of a peer.
+    def reset(self, link: LinkT, model: Scuttlebutt, snapshot: Scuttlebutt, now: Instant) -> None:
+        """Replace `model` by `snapshot`, the complete state of a peer.
 
         All links end, unless this node held nothing of the model.
         """

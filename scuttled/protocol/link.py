@@ -6,18 +6,18 @@ in `draw`, at the last moment. Only a few small messages wait before that, in th
 (HELLO, PONG, TELL), requests (ASK, PING), and the last message. The outbox is bounded: a peer that
 asks for more than OUTBOX_MAX answers at once is disconnected.
 
-A write comes from one node to the other by these functions:
+A write travels from one node to the other through these functions:
 
     Node.accepted -> Exchange.model_changed -> Link.wake         there is something to send
     Link.draw     -> Exchange.draw -> Session.next_delta         the stream takes more
     Link.receive  -> Exchange.receive_delta -> Session.receive_delta -> Node.delta_merged
 
 The owner closes the stream when `ended` is set or RemoteProtocolError is raised. Everything
-received before that counts, and the next handshake finds out what is missing. Models are the
-business of `exchange`.
+received before that counts, and the next handshake finds out what is missing. `exchange` handles
+the models.
 
-*In step.* If no update has moved for a while, a PING carries a hash over all clocks. If the hashes
-of both ends differ on two such PINGs in a row, something is wrong, and all sessions restart.
+*Consistency.* If no update has moved for a while, a PING carries a hash over all clocks. If the
+hashes of both ends differ on two such PINGs in a row, something is wrong, and all sessions restart.
 """
 
 from collections.abc import Callable, Iterator
@@ -84,9 +84,9 @@ HELLO_S = 5.0
 # Seconds without sending anything after which the dialler sends a PING.
 PING_IDLE_S = 3.0
 # The same for the other end. It is longer, so that the PINGs of both seldom cross.
-PING_IDLE_LED_S = 4.0
+LISTENER_PING_IDLE_S = 4.0
 # Different hashes in a row after which the sessions restart.
-UNEQUAL_MAX = 2
+HASH_MISMATCHES_MAX = 2
 # Codes that end a link without a fault. They are sent in a BYE, all others in an ERROR.
 ORDERLY_CODES = (
     *(Code.LEAVING, Code.DUPLICATE, Code.SELF, Code.AFRESH),
@@ -108,7 +108,7 @@ class Heartbeat:
         self.measured_s: float | None = None  # when `skew_ms` was measured
         self.sent_s = now.mono_s  # when this end last sent anything
         self.pinged_s = -inf  # when the last PING was sent
-        self._awaits_pong = False  # it waits for its PONG
+        self._awaits_pong = False  # the last PING is not answered yet
         self.flow_control: FlowControl | None = None  # None: the peer does not support it
         # Whether our PINGs exchange rates, or the peer's. If both did, exchanges would cross.
         self.leads = False
@@ -118,9 +118,9 @@ class Heartbeat:
         """Return when the next PING is due (monotonic), or None while a PONG is outstanding."""
         if self._awaits_pong:
             return None
-        shares = self.flow_control is not None and self.flow_control.active
-        idle_s = PING_IDLE_S if self.leads else PING_IDLE_LED_S
-        return min(self.sent_s + idle_s, self.pinged_s + ROUND_S if shares else inf)
+        has_flows = self.flow_control is not None and self.flow_control.active
+        idle_s = PING_IDLE_S if self.leads else LISTENER_PING_IDLE_S
+        return min(self.sent_s + idle_s, self.pinged_s + ROUND_S if has_flows else inf)
 
     def ping(self, now: Instant, clocks: bytes) -> Ping:
         """Return the next PING, with a hash over all clocks."""
@@ -131,9 +131,9 @@ class Heartbeat:
 
     def answer(self, ping: Ping, now: Instant) -> Pong:
         """Return the PONG for a peer's PING, and apply the rates in it."""
-        mine = self.flow_control.reports(now.mono_s) if self.flow_control else {}
-        self._exchange_rates(mine, ping.flows, now, meets=not self.leads)
-        return Pong(ping.sent_ms, now.wall_ms, mine)
+        ours = self.flow_control.reports(now.mono_s) if self.flow_control else {}
+        self._exchange_rates(ours, ping.flows, now, exchanges=not self.leads)
+        return Pong(ping.sent_ms, now.wall_ms, ours)
 
     def receive_pong(self, pong: Pong, now: Instant) -> bool:
         """Process a PONG, and update `rtt_s` and `skew_ms`. Returns False if we did not ask."""
@@ -141,26 +141,25 @@ class Heartbeat:
             return False
         self._awaits_pong = False
         self.rtt_s = now.mono_s - self.pinged_s
-        self._exchange_rates(self._reported, pong.flows, now, meets=self.leads)
-        # The peer read its clock at some time during the round trip. A slow answer is no
-        # difference.
-        latest = pong.wall_ms - now.wall_ms
+        self._exchange_rates(self._reported, pong.flows, now, exchanges=self.leads)
+        # The peer read its clock at some time in the round trip, so a slow answer is not skew.
+        offset_ms = pong.wall_ms - now.wall_ms
         self.measured_s = now.mono_s
-        self.skew_ms = max(latest, 0) + min(latest + round(self.rtt_s * 1000), 0)
+        self.skew_ms = max(offset_ms, 0) + min(offset_ms + round(self.rtt_s * 1000), 0)
         return True
 
     def _exchange_rates(
         self,
-        mine: dict[str, FlowReport],
+        ours: dict[str, FlowReport],
         theirs: dict[str, FlowReport],
         now: Instant,
         *,
-        meets: bool,
+        exchanges: bool,
     ) -> None:
         if self.flow_control is not None:
             self.flow_control.note_reports(theirs, now.mono_s)
-            if meets:
-                self.flow_control.exchange_rates(mine, theirs)
+            if exchanges:
+                self.flow_control.exchange_rates(ours, theirs)
 
 
 class Link(LinkState):
@@ -191,9 +190,9 @@ class Link(LinkState):
         self.dialled = dialled
         self.channel = channel
         self.ends = ends
-        # It only finds out which node answers at an address, and never comes up.
+        # A probe only finds out which node answers at an address, and never comes up.
         self.probe = purpose == PROBE
-        # It begins lazy, and ends soon unless it brings news. The peer may have said so, too.
+        # A trial link begins lazy, and ends soon unless it brings news. Either end may declare it.
         self.trial = purpose == TRIAL
         self._purpose = purpose
         self._check_peer = check_peer
@@ -239,9 +238,9 @@ class Link(LinkState):
             return
         self.received_at = now
         self.bytes_in += len(data)
-        held = [] if self._pending_hello is None else [self._pending_hello]
+        pending = [] if self._pending_hello is None else [self._pending_hello]
         self.awaits = self._pending_hello = None
-        for message in chain(held, self._frames.feed(data)):
+        for message in chain(pending, self._frames.feed(data)):
             if self.ended:
                 return
             try:
@@ -353,7 +352,7 @@ class Link(LinkState):
             if (
                 isinstance(waiting, Response)
                 and (waiting.asker, waiting.number) == (response.asker, response.number)
-                and _size(waiting) + _size(response) <= RESPONSE_BYTES_MAX
+                and _response_bytes(waiting) + _response_bytes(response) <= RESPONSE_BYTES_MAX
             ):
                 waiting.answers.update(response.answers)
                 return
@@ -422,7 +421,7 @@ class Link(LinkState):
     def _accept_hello(self, peer: Hello, now: Instant) -> None:
         """Accept the peer's HELLO, or raise Refusal."""
         host = self.host
-        mine = self._hello(now)
+        ours = self._hello(now)
         if self._admission is None:
             # Check the identity first. A node that claims another node's id must not influence our
             # view of the time, nor make us change our id.
@@ -432,7 +431,7 @@ class Link(LinkState):
                 host.gate.check_channel(self.channel, peer.name)
                 if not self.channel.local:
                     host.note_clock(peer, now)
-            check_hello(mine, peer, host.max_skew_ms)
+            check_hello(ours, peer, host.max_skew_ms)
             if self._check_peer is not None:
                 self._check_peer(peer)
             is_probe = self.probe or PROBE in peer.features
@@ -447,39 +446,39 @@ class Link(LinkState):
                 self._pending_hello = peer
                 return
         self.peer = peer
-        self.sends, self.receives = directions(mine, peer)
+        self.sends, self.receives = directions(ours, peer)
         self._frames.trust()
         host.on_connected(self, now)
         self.trial = self.trial or self.supports(TRIAL)
         if self.probe or self.supports(PROBE):
             self.close(Code.PROBED, "this was a probe of the address")
             if not self.dialled:
-                self._outbox[:0] = [*self._proof(), mine]
+                self._outbox[:0] = [*self._proof(), ours]
         elif self.dialled:
             self._establish(now)
         else:
-            self._send_hello(mine)
+            self._send_hello(ours)
 
     def _hello(self, now: Instant, *features: str) -> Hello:
         """Return the node's HELLO, with `features` and what this end knows of the stream."""
-        mine = self.host.hello(now)
-        return mine._replace(
-            features=(*mine.features, *features, *filter(None, (self._purpose,))),
-            seen=self.ends.there,
+        ours = self.host.hello(now)
+        return ours._replace(
+            features=(*ours.features, *features, *filter(None, (self._purpose,))),
+            seen=self.ends.remote,
             dialled=self.ends.dialled,
         )
 
-    def _send_hello(self, mine: Hello) -> None:
+    def _send_hello(self, ours: Hello) -> None:
         """Send our HELLO, preceded by a PROOF if this end has shown a certificate."""
-        self._known_as = mine.node_id
+        self._known_as = ours.node_id
         for proof in self._proof():
             self._post(proof)
-        self._post(mine)
+        self._post(ours)
 
     def _proof(self) -> list[Proof]:
         """Return the PROOF that precedes our HELLO, or nothing if no certificate was shown."""
-        shown = self.channel.own_certificate
-        return [self.host.gate.prove(shown)] if shown else []
+        certificate = self.channel.own_certificate
+        return [self.host.gate.prove(certificate)] if certificate else []
 
     def _establish(self, now: Instant) -> None:
         """Bring the link up, and start to share models. Raises Refusal if another link stays."""
@@ -522,12 +521,12 @@ class Link(LinkState):
         self._post(self.heartbeat.answer(ping, now))
         ours = self._hash_if_idle(now) if ping.clocks else b""
         self._hash_mismatches = self._hash_mismatches + 1 if ours and ours != ping.clocks else 0
-        if self._hash_mismatches >= UNEQUAL_MAX:
+        if self._hash_mismatches >= HASH_MISMATCHES_MAX:
             self._hash_mismatches = 0
             self.exchange.restart_all()
 
 
-def _size(response: Response) -> int:
+def _response_bytes(response: Response) -> int:
     """Return how many bytes the answers take in a frame, or a little more."""
     clocks = [item for answer in response.answers.values() for item in answer.clocks.items()]
     sizes = (len(name.encode()) + 8 + 23 * len(clock or ()) for name, clock in clocks)

@@ -63,7 +63,7 @@ class Code(IntEnum):
 class Hello(NamedTuple):
     """The first frame each way.
 
-    A node that refuses it answers with an ERROR, whose code and words appear in both logs.
+    A node that refuses it answers with an ERROR, whose code and text appear in both logs.
     """
 
     oldest: int

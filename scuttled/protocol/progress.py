@@ -145,7 +145,7 @@ class Receipts:
         # Revisions of our clock: the peer knows what rose up to `_reported`, and has to know it up
         # to `_owed`.
         self._reported = self._owed = 0
-        # How far our log was on disk when the peer was last informed.
+        # The durable position of our log when the last HAVE or CLOCK was sent.
         self._reported_to = 0
 
     def clear(self) -> None:
@@ -187,7 +187,7 @@ class Receipts:
 
     @property
     def is_urgent(self) -> bool:
-        """True if a writer waits for something that the peer was not told yet."""
+        """True if a writer waits for an update that was not acknowledged to the peer yet."""
         return self._reported_to < self.model.urgent_to
 
     def next(self, round_: int) -> Have | None:

@@ -99,9 +99,9 @@ class Session:
         self.max_skew_ms = max_skew_ms
         self.sends = sends
         self.state = State.WAITING
-        # The latest CLOCK of each end, from which `_compare` derives the state. Ours is None until
-        # the first one is sent, and while the peer waits for an answer to a restart. The peer's is
-        # None until it arrives, and while we wait for such an answer.
+        # The latest CLOCK of each end, from which the state is derived. Ours is None until the
+        # first one is sent, and while the peer waits for an answer to a restart. The peer's is None
+        # until it arrives, and while we wait for such an answer.
         self.our_clock: ClockMessage | None = None
         self.their_clock: ClockMessage | None = None
 
@@ -117,7 +117,7 @@ class Session:
         # The clock that the peer itself reported on this link, by CLOCK, commit or HAVE.
         self.confirmed: dict[Source, int] = {}
         # Revision of `model.folded` up to which its sources were dropped from the two clocks above.
-        self._folds = model.folded.revision
+        self._folded_revision = model.folded.revision
         # Stretches [start, stop) not to send: ascending, disjoint, above the cursor, maybe empty.
         self._skips: list[tuple[int, int]] = []
         # Revision of our clock up to which the peer knows every entry.
@@ -130,14 +130,13 @@ class Session:
 
         # Round of our latest CLOCK. Only a commit of this round is applied.
         self.round = 0
-        # DELTAs of rounds up to this one are dropped: they were meant for a state that was
-        # replaced.
+        # DELTAs of rounds up to this one are dropped: they were meant for a replaced state.
         self._void_rounds = 0
         # For each source with refused updates, the stamp that must be acceptable before they are
         # requested again: they are stamped too far ahead (I9), or not verified (I4). While it is
         # not empty, no commit is applied.
         self.refused: dict[Source, Stamp] = {}
-        # Why updates were not verified; empty if all that was refused is of the future.
+        # Why updates were not verified; empty if all refused ones are stamped in the future.
         self.unverified_reasons: set[str] = set()
         # The part of the peer's state that has arrived so far, while RECEIVING_SNAPSHOT.
         self.staging: Scuttlebutt | None = None
@@ -173,8 +172,8 @@ class Session:
         clusters meet. `whole` asks the peer for everything it holds, whatever our clock covers.
         `folded` holds the latest times of sources that left our clock.
         """
-        again = self.our_clock is not None
-        if again:
+        is_restart = self.our_clock is not None
+        if is_restart:
             # The peer's last CLOCK may be outdated. It answers the restart with a new one.
             self.their_clock = None
         elif self.their_clock is not None:
@@ -188,9 +187,9 @@ class Session:
         floor = model.floor.copy_times() if self.sends else {}
         self.our_clock = ClockMessage(
             model.name, model.data_type, model.clock.copy_times(), floor,
-            self.round, members, model.log.live, again, whole, folded=folded or {},
+            self.round, members, model.log.live, is_restart, whole, folded=folded or {},
         )  # fmt: skip
-        self._compare()
+        self._derive_state()
         return self.our_clock
 
     def receive_clock(self, message: ClockMessage) -> None:
@@ -200,12 +199,12 @@ class Session:
         have more than SOURCES_MAX sources.
         """
         check_sources(max(len(message.times), len(message.floor)), self.model.name)
-        mine = self.our_clock
+        ours = self.our_clock
         # If two restarts cross, each of the CLOCKs serves as the answer to the other, unless only
         # one of them asks for everything. Otherwise the peer compares this CLOCK with the one that
         # we send next, not with our last one.
-        is_answer = mine is not None and self.their_clock is None and mine.again
-        if message.again and not (is_answer and mine is not None and mine.whole == message.whole):
+        is_answer = ours is not None and self.their_clock is None and ours.again
+        if message.again and not (is_answer and ours is not None and ours.whole == message.whole):
             self.our_clock = None
         self.their_clock = message
         self._their_round = message.round
@@ -217,13 +216,13 @@ class Session:
         self._committed = 0
         self._skips = []
         self.flight.clear()
-        self._compare()
+        self._derive_state()
         # Fail before any update is sent: neither end could apply the other's commit.
         if self.open:
             check_together(self.model.clock, message.times, self.model.name)
 
-    def _compare(self) -> None:
-        """Derive the state from the CLOCKs of both ends."""
+    def _derive_state(self) -> None:
+        """Compare the CLOCKs of both ends, and set the state accordingly."""
         self.state = State.WAITING
         self.staging = None
         self.complete = False
@@ -233,9 +232,9 @@ class Session:
             case None:
                 self.state = State.STREAMING
                 self.complete = not (
-                    self.their_clock.times if self._is_repair else self.lacks_some()
+                    self.their_clock.times if self._is_repair else self.lacks_updates()
                 )
-            case "i":
+            case "us":
                 self.state = State.RECEIVING_SNAPSHOT
                 self.staging = self.model.blank()
             case "peer":
@@ -269,7 +268,7 @@ class Session:
         """
         return not (self.complete or self.refused) and now_s < self.moved_s + CATCH_UP_IDLE_S
 
-    def lacks_some(self) -> bool:
+    def lacks_updates(self) -> bool:
         """Return whether the peer reported updates that our clock does not cover yet."""
         self._drop_folded()
         return not self.model.clock.covers_all(self.confirmed.items())
@@ -364,8 +363,8 @@ class Session:
         log = self.model.log
         skips = self._skips
         theirs = self.theirs
-        size = looked = 0
-        while self.cursor < stop and looked < SCAN_ENTRIES_MAX:
+        size = scanned = 0
+        while self.cursor < stop and scanned < SCAN_ENTRIES_MAX:
             # Skips are ascending, so the one that the cursor has reached is the first.
             while skips and skips[0][0] <= self.cursor:
                 self.cursor = max(self.cursor, skips.pop(0)[1])
@@ -375,7 +374,7 @@ class Session:
                 # not read.
                 self.cursor = log.skip_known(self.cursor, limit, theirs)
             piece = log.piece(self.cursor, limit)
-            looked += len(piece.records) + 1  # an empty piece is work, too
+            scanned += len(piece.records) + 1  # an empty piece is work, too
             for position, record, source in zip(
                 piece.positions, piece.records, piece.sources, strict=True
             ):
@@ -459,13 +458,13 @@ class Session:
         theirs = self.theirs
         commit: dict[Source, int] = {}
         for source, time in clock.since(self._committed):
-            risen = stamp(time)
-            if theirs.get(source, b"") < risen:
+            new_stamp = stamp(time)
+            if theirs.get(source, b"") < new_stamp:
                 if len(commit) >= COMMIT_SOURCES_MAX:
                     # Send the rest with the next draw: `_committed` stays as it is, and `theirs`
                     # records what this part covers.
                     return commit
-                theirs[source] = risen
+                theirs[source] = new_stamp
                 commit[source] = time
         self._committed = clock.revision
         return commit
@@ -479,9 +478,9 @@ class Session:
     def _drop_folded(self) -> None:
         """Drop folded sources from the clocks kept for the peer. Every member has their updates."""
         folded = self.model.folded
-        if self._folds != folded.revision:
-            times = list(folded.since(self._folds))
-            self._folds = folded.revision
+        if self._folded_revision != folded.revision:
+            times = list(folded.since(self._folded_revision))
+            self._folded_revision = folded.revision
             for source, time in times:
                 if self.confirmed.get(source, 0) <= time:
                     self.theirs.pop(source, None)
@@ -508,8 +507,7 @@ class Session:
     # --- receiving ---
 
     def receive_delta(self, delta: Delta, now: Instant) -> Received:
-        """Merge the updates of `delta`. If it carries a commit of this round, and nothing
-        was refused, merge that into our clock (I3, I4).
+        """Merge the updates of `delta` and, if none was refused, a commit of this round (I3, I4).
 
         Returns which log positions the updates took, and what was refused. Raises
         RemoteProtocolError at an invalid record; the runs before it are kept.
@@ -517,8 +515,8 @@ class Session:
         model = self.model
         if delta.round <= self._void_rounds:
             return Received(model.log.end, model.log.end, {})
-        most = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
-        received = model.receive(delta.runs, stamp(most))
+        max_time = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
+        received = model.receive(delta.runs, stamp(max_time))
         if received.end > received.start:
             self._skip(received.start, received.end)
         if received.future:
@@ -536,7 +534,7 @@ class Session:
                 # A forged commit could silence a source for ever, so times too far ahead are left
                 # out (I4). Lower ones in their place would look like writes that the source has
                 # lost (see node/rollback_detection).
-                model.commit([each for each in delta.commit.items() if each[1] <= most])
+                model.commit([entry for entry in delta.commit.items() if entry[1] <= max_time])
                 self.receipts.report_clock()
                 # The commit raised our clock only by times that the peer knows.
                 if knew_all:
@@ -552,9 +550,9 @@ class Session:
         """
         if message.round != self.round or self.staging is None:
             return None
-        most = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
-        whole = self.staging
-        self._note_refused(whole.receive(message.runs, stamp(most)))
+        max_time = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
+        snapshot = self.staging
+        self._note_refused(snapshot.receive(message.runs, stamp(max_time)))
         if not self.refused:
             self.receipts.note_delta(message.cursor, 0)
         if message.end is None or self.refused:
@@ -564,17 +562,18 @@ class Session:
         # The peer has forgotten deletions that are stamped in the future. Our floor may not cover
         # them, so the state would lack them. The peer takes them back when its clock is right (see
         # node/clock_repair).
-        self.refused.update({source: stamp(time) for source, time in floor.items() if time > most})
+        self.refused |= {source: stamp(time) for source, time in floor.items() if time > max_time}
         if self.refused:
             return None
-        whole.commit([each for each in (*floor.items(), *times.items()) if each[1] <= most])
-        whole.floor.merge(floor.items())
-        whole.sharers = self.their_clock.members if self.their_clock is not None else 1
+        entries = (*floor.items(), *times.items())
+        snapshot.commit([entry for entry in entries if entry[1] <= max_time])
+        snapshot.floor.merge(floor.items())
+        snapshot.sharers = self.their_clock.members if self.their_clock is not None else 1
         self.staging = None
-        return whole
+        return snapshot
 
     def covers(self, runs: Iterable[Run]) -> bool:
-        """Return whether our clock covers all updates in `runs`: they were sent in vain."""
+        """Return whether our clock covers all updates in `runs`: they are duplicates."""
         clock = self.model.clock
         return all(clock.covers(source, timestamp_of(max(records))) for source, records in runs)
 
@@ -637,4 +636,4 @@ class Session:
     @property
     def synced(self) -> bool:
         """True if the peer has all of our updates on disk and we have all that it reported."""
-        return self.open and self.lag == 0 and not (self.refused or self.lacks_some())
+        return self.open and self.lag == 0 and not (self.refused or self.lacks_updates())

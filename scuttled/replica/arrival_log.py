@@ -102,11 +102,11 @@ class Segment:
         """Remove the holes. Entries keep their positions."""
         positions = self.all_positions()
         kept = [
-            (at, record, source)
-            for at, record, source in zip(positions, self.records, self.sources, strict=True)
+            (position, record, source)
+            for position, record, source in zip(positions, self.records, self.sources, strict=True)
             if record is not None
         ]
-        self.positions = [at for at, _, _ in kept]
+        self.positions = [position for position, _, _ in kept]
         self.records = [record for _, record, _ in kept]
         self.sources = [source for _, _, source in kept]
 
@@ -130,7 +130,7 @@ class Segment:
         """
         if not self.newest_stamps:
             return self.live == 0
-        return all(peer.get(source, b"") >= top for source, top in self.newest_stamps.items())
+        return all(peer.get(source, b"") >= latest for source, latest in self.newest_stamps.items())
 
     def newest(self) -> dict[Source, Stamp]:
         """Return the newest stamp of each source, or {} if there are more than STAMPS_MAX.
@@ -138,12 +138,12 @@ class Segment:
         Called when a segment becomes full. If it were called when the first peer connects, that
         peer would wait until the whole log is scanned.
         """
-        named = set(self.sources)
-        if len(named) > STAMPS_MAX:
+        sources = set(self.sources)
+        if len(sources) > STAMPS_MAX:
             return {}
-        if len(named) == 1:  # the usual case, in which max() does all the work in C
-            top = max(filter(None, self.records), default=None)
-            return {source: Stamp(top[:STAMP_BYTES]) for source in named if top}
+        if len(sources) == 1:  # the usual case, in which max() does all the work in C
+            latest = max(filter(None, self.records), default=None)
+            return {source: Stamp(latest[:STAMP_BYTES]) for source in sources if latest}
         newest: dict[Source, bytes] = {}
         for record, source in zip(self.records, self.sources, strict=True):
             if record is not None and record > newest.get(source, b""):
@@ -218,10 +218,10 @@ class ArrivalLog:
 
     def entry(self, position: int) -> Entry:
         """Return the entry at `position`, which must not be a hole."""
-        segment, at = self._find(position)
-        record = segment.records[at]
+        segment, index = self._find(position)
+        record = segment.records[index]
         assert record is not None, f"position {position} is a hole"
-        return Entry(record, segment.sources[at])
+        return Entry(record, segment.sources[index])
 
     def forget(self, position: int) -> None:
         """Record that the hole at `position` was a collected tombstone: no update replaces it."""
@@ -232,10 +232,10 @@ class ArrivalLog:
         storage = self.storage
         if storage.stored and position < storage.taken:  # otherwise the database never had it
             storage.freed.append(position)
-        segment, at = self._find(position)
-        if self.removed is not None and (record := segment.records[at]) is not None:
-            self.removed.append((record, segment.sources[at]))
-        segment.make_hole(at)
+        segment, index = self._find(position)
+        if self.removed is not None and (record := segment.records[index]) is not None:
+            self.removed.append((record, segment.sources[index]))
+        segment.make_hole(index)
         self.live -= 1
         if segment is not self.tail and segment.live * 4 < len(segment.records):
             self._squeeze(segment)
@@ -246,12 +246,12 @@ class ArrivalLog:
         for segment in tuple(self.segments):
             positions = segment.all_positions()
             records = segment.records
-            for at, (record, source) in enumerate(zip(records, segment.sources, strict=True)):
+            for index, (record, source) in enumerate(zip(records, segment.sources, strict=True)):
                 if record is not None and (record[:STAMP_BYTES], source) < rank:
-                    segment.make_hole(at)
+                    segment.make_hole(index)
                     self.live -= 1
-                    if storage.stored and positions[at] < storage.taken:
-                        storage.freed.append(positions[at])
+                    if storage.stored and positions[index] < storage.taken:
+                        storage.freed.append(positions[index])
                     if self.removed is not None:
                         self.removed.append((record, source))
             if segment is not self.tail and segment.live * 4 < len(records):
@@ -314,10 +314,10 @@ class ArrivalLog:
         """
         segment = self.tail
         if cursor < segment.first:
-            at = max(bisect_right(self._firsts, cursor) - 1, 0)
-            segment = self.segments[at]
+            index = max(bisect_right(self._firsts, cursor) - 1, 0)
+            segment = self.segments[index]
             if segment.end <= cursor:
-                segment = self.segments[at + 1]
+                segment = self.segments[index + 1]
         after = max(cursor, min(stop, segment.end))
         start = max(cursor, segment.first)
         upto = max(start, after)
@@ -333,13 +333,13 @@ class ArrivalLog:
 
     def skip_known(self, cursor: int, stop: int, peer: Mapping[Source, Stamp]) -> int:
         """Return `cursor`, moved past the segments that `peer`, a peer's clock, covers."""
-        at = max(bisect_right(self._firsts, cursor) - 1, 0)
-        while cursor < stop and at < len(self.segments) - 1:
-            segment = self.segments[at]
+        index = max(bisect_right(self._firsts, cursor) - 1, 0)
+        while cursor < stop and index < len(self.segments) - 1:
+            segment = self.segments[index]
             if segment.end > cursor and not segment.known_to(peer):
                 break
             cursor = max(cursor, min(segment.end, stop))
-            at += 1
+            index += 1
         return cursor
 
     def sources(self) -> set[Source]:
@@ -347,14 +347,14 @@ class ArrivalLog:
 
         Reads the whole log, quickly where a segment has no holes.
         """
-        found: set[Source] = set()
+        sources: set[Source] = set()
         for segment in self.segments:
             if segment.live == len(segment.records):
-                found.update(segment.sources)
+                sources.update(segment.sources)
             else:
-                both = zip(segment.records, segment.sources, strict=True)
-                found.update(source for record, source in both if record is not None)
-        return found
+                entries = zip(segment.records, segment.sources, strict=True)
+                sources.update(source for record, source in entries if record is not None)
+        return sources
 
     def count_between(self, start: int, stop: int) -> int:
         """Return the number of entries from `start` up to `stop`.
@@ -387,11 +387,11 @@ class ArrivalLog:
         New updates get positions from `marks.ahead` on. A reader's cursor therefore never refers to
         another update than before the restart.
         """
-        for at in range(0, len(positions), SEGMENT_ENTRIES):
+        for start in range(0, len(positions), SEGMENT_ENTRIES):
             self._restore_segment(
-                positions[at : at + SEGMENT_ENTRIES],
-                list(records[at : at + SEGMENT_ENTRIES]),
-                sources[at : at + SEGMENT_ENTRIES],
+                positions[start : start + SEGMENT_ENTRIES],
+                list(records[start : start + SEGMENT_ENTRIES]),
+                sources[start : start + SEGMENT_ENTRIES],
             )
         if marks.ahead > self.end:
             self.end = self.tail.first = self.tail.end = marks.ahead  # the tail is empty
@@ -444,12 +444,12 @@ class ArrivalLog:
         An empty segment is deleted.
         """
         segment.squeeze()
-        at = bisect_right(self._firsts, segment.first) - 1
-        before = self.segments[at - 1] if at else None
-        if before is not None and before.live + segment.live <= SEGMENT_ENTRIES // 2:
-            before.squeeze()
-            before.join(segment)
+        index = bisect_right(self._firsts, segment.first) - 1
+        previous = self.segments[index - 1] if index else None
+        if previous is not None and previous.live + segment.live <= SEGMENT_ENTRIES // 2:
+            previous.squeeze()
+            previous.join(segment)
         elif segment.live:
             return
-        del self.segments[at]
-        del self._firsts[at]
+        del self.segments[index]
+        del self._firsts[index]

@@ -81,7 +81,7 @@ class ModelBatch(NamedTuple):
     revision: int  # the revision of the clock that is on disk with this batch
     marks: Marks | None = None  # of the log; None if those on disk are still right
     # The rest is for the database only.
-    start: int = 0  # the position in the log from which on it goes
+    start: int = 0  # the position in the log at which this batch begins
     freed: Sequence[int] = ()  # positions that became holes, whose rows are deleted
     floor: Sequence[tuple[Source, int]] = ()  # the entries of the floor that rose
     floor_revision: int = 0
@@ -128,11 +128,11 @@ class SavedModel:
 def _marks(model: Scuttlebutt, on_disk: Marks) -> Marks | None:
     """Return the marks to save with the whole log, or None if those on disk are right."""
     log = model.log
-    noted = (log.forgotten, model.expired_ms, model.sharers)
-    if log.end <= on_disk.ahead and noted == on_disk[1:]:
+    current = (log.forgotten, model.expired_ms, model.sharers)
+    if log.end <= on_disk.ahead and current == on_disk[1:]:
         return None
     ahead = on_disk.ahead if log.end <= on_disk.ahead else log.end + MARK_AHEAD
-    return Marks(ahead, *noted)
+    return Marks(ahead, *current)
 
 
 def is_for_journal(model: Scuttlebutt) -> bool:

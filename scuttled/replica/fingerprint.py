@@ -38,20 +38,20 @@ def hash_of(record: bytes, source: Source) -> int:
 
 def fingerprint(model: Slots, at_ms: int) -> Generator[None, None, Sums]:
     """Return the sums of a model, without keys that expire up to `at_ms`."""
-    while (touched := _touched(model))[TOUCHED_MAX:]:
-        for segment in touched:
-            segment.hashes = _hash(segment)
+    while (stale := _stale_segments(model))[TOUCHED_MAX:]:
+        for segment in stale:
+            segment.hashes = _hash_segment(segment)
             yield
-    for segment in touched:
-        segment.hashes = _hash(segment)
+    for segment in stale:
+        segment.hashes = _hash_segment(segment)
     totals = [0] * BUCKETS
     for segment in model.log.segments:
-        made = segment.hashes if segment is not model.log.tail else _hash(segment)
-        assert made is not None
-        for bucket, total in made.sums.items():
+        hashes = segment.hashes if segment is not model.log.tail else _hash_segment(segment)
+        assert hashes is not None
+        for bucket, total in hashes.sums.items():
             totals[bucket] += total
-        for when, bucket, value in made.expiring:
-            if when > at_ms:
+        for expires_ms, bucket, value in hashes.expiring:
+            if expires_ms > at_ms:
                 totals[bucket] += value
     return [total & _MASK for total in totals]
 
@@ -60,7 +60,7 @@ def rows(
     model: Slots, buckets: frozenset[int], at_ms: int
 ) -> Generator[None, None, dict[bytes, int]]:
     """Return the hash of each key in `buckets` that is visible at `at_ms`. Reads the whole log."""
-    found: dict[bytes, int] = {}
+    hashes: dict[bytes, int] = {}
     cursor = 0
     log = model.log
     while cursor < log.end:
@@ -69,14 +69,14 @@ def rows(
         for record, source in zip(piece.records, piece.sources, strict=True):
             if record is not None and bucket_of(slot := slot_of(record)) in buckets:
                 if parse(record, source).shown(at_ms):
-                    found[slot] = hash_of(record, source)
+                    hashes[slot] = hash_of(record, source)
                 else:
-                    found.pop(slot, None)
+                    hashes.pop(slot, None)
         yield
-    return found
+    return hashes
 
 
-def _touched(model: Slots) -> list[Segment]:
+def _stale_segments(model: Slots) -> list[Segment]:
     """Return the full segments that have no hashes, or have lost entries since."""
     return [
         segment
@@ -85,7 +85,7 @@ def _touched(model: Slots) -> list[Segment]:
     ]
 
 
-def _hash(segment: Segment) -> SegmentHashes:
+def _hash_segment(segment: Segment) -> SegmentHashes:
     """Compute the hashes of one segment."""
     sums: dict[int, int] = {}
     expiring: list[tuple[int, int, int]] = []

@@ -33,11 +33,11 @@ class Hlc:
 
     def next(self, wall_ms: int, count: int = 1) -> int:
         """Return the first of `count` timestamps above all that were issued or observed."""
-        first = self.coming(wall_ms)
+        first = self.peek(wall_ms)
         self.last = first + count - 1
         return first
 
-    def coming(self, wall_ms: int) -> int:
+    def peek(self, wall_ms: int) -> int:
         """Return the timestamp that `next` would issue."""
         first = max(self.last + 1, wall_ms * TICKS_PER_MS)
         if first < self.floor <= first + FLOOR_MS * TICKS_PER_MS:
@@ -85,7 +85,7 @@ class Author:
         self.is_guest = is_guest
         self.hlc = Hlc(last)
         # `signer` signs the updates of this author; None: they are not signed. `verifier` returns
-        # why an update of another one is not valid; None: all are accepted. See signatures.
+        # why a received update is not valid; None: all are accepted. See signatures.
         self.signer: Callable[[str, Source, bytes], bytes] | None = None
         self.verifier: Callable[[str, Source, bytes], str] | None = None
         # Verifiers of single models by name, which replace `verifier` there.

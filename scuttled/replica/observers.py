@@ -30,7 +30,7 @@ EVENTS = (
     "update", "change", "stale", "unverified", "removed", "unstream", "unclone", "dispose",
 )  # fmt: skip
 
-OF_ONE_KEY = "change:"  # followed by a key, this is an event as well
+KEY_EVENT_PREFIX = "change:"  # followed by a key, this is an event as well
 
 # The highest stamp: clones accept each other's updates whatever their time.
 _STAMP_MAX = stamp(TIMESTAMP_MAX)
@@ -95,7 +95,7 @@ class Observed(Protocol):
     def become(self, whole: Self) -> object: ...
 
 
-def _by_parts(callback: Callback) -> Callback:
+def _adapt_callback(callback: Callback) -> Callback:
     """Adapt a callback with three parameters, which receives key, value and source."""
     try:
         signature = inspect.signature(callback)
@@ -141,26 +141,25 @@ class Observers:
 
         Raises UsageError if there is no such event or the callback is not callable.
         """
-        known = isinstance(event, str) and (event in EVENTS or event.startswith(OF_ONE_KEY))
+        known = isinstance(event, str) and (event in EVENTS or event.startswith(KEY_EVENT_PREFIX))
         if not known:
-            raise UsageError(
-                f"unknown event {event!r:.40} (allowed: {', '.join(EVENTS)}, {OF_ONE_KEY}KEY)"
-            )
+            allowed = f"{', '.join(EVENTS)}, {KEY_EVENT_PREFIX}KEY"
+            raise UsageError(f"unknown event {event!r:.40} (allowed: {allowed})")
         if not callable(callback):
             raise UsageError(f"callback must be callable, not {type(callback).__name__}")
         if not self._callbacks:
             self._cursor = self.model.log.end
-        called = _by_parts(callback) if event == "update" else callback
-        self._callbacks.setdefault(event, []).append((callback, called))
+        wrapped = _adapt_callback(callback) if event == "update" else callback
+        self._callbacks.setdefault(event, []).append((callback, wrapped))
         if event == "removed" and self.model.log.removed is None:
             self.model.log.removed = []
 
     def discard(self, event: str, callback: Callback) -> None:
         """Remove a callback once. Does nothing if it is not registered."""
-        held = self._callbacks.get(event, [])
-        for pair in held:
+        callbacks = self._callbacks.get(event, [])
+        for pair in callbacks:
             if pair[0] == callback:
-                held.remove(pair)
+                callbacks.remove(pair)
                 return
 
     def fire(self, event: str, *args: object) -> None:
@@ -180,52 +179,52 @@ class Observers:
 
     def _raise_first(self) -> None:
         if self._errors:
-            first, *more = self._errors
+            first, *others = self._errors
             self._errors = []
-            if more:
-                first.add_note(f"and {len(more)} more that callbacks of the same model raised")
+            if others:
+                first.add_note(f"and {len(others)} more that callbacks of the same model raised")
             raise first
 
     def dispose(self) -> None:
         """Report `dispose`, and end all streams and clones. Raises what callbacks raise."""
-        self.admit()
+        self.check_guards()
         self._fire("dispose")
         for end in (*self.closers, *self.clones):
             self._call(end)
         self._raise_first()
 
-    def doubted(self, runs: Iterable[Run], kept: Iterable[Run]) -> None:
+    def report_unverified(self, runs: Iterable[Run], kept: Iterable[Run]) -> None:
         """Report received updates that failed verification: those in `runs`, but not in `kept`."""
-        for (source, records), (_, taken) in zip(runs, kept, strict=True):
-            believed = set(taken)
+        for (source, records), (_, accepted) in zip(runs, kept, strict=True):
+            verified = set(accepted)
             for record in records:
-                if record not in believed:
+                if record not in verified:
                     self._fire("unverified", Update.of(record, source))
 
     def report_stale(self, runs: Iterable[Run], start: int) -> None:
         """Report received updates that are not in the log from `start` on, as `stale`."""
         if not self._callbacks.get("stale"):
             return
-        taken = {(record, source) for _, record, source in self.model.log.entries(start)}
+        accepted = {(record, source) for _, record, source in self.model.log.entries(start)}
         for source, records in runs:
             for record in records:
-                if (record, source) not in taken:
+                if (record, source) not in accepted:
                     self._fire("stale", Update.of(record, source))
 
-    def admit(self) -> None:
+    def check_guards(self) -> None:
         """Call the guards of this model and of all clones before a change.
 
         Raises what a guard raises. The change must then not be made.
         """
-        asked = {self}
-        to_ask = [self]
-        while to_ask:
-            observers = to_ask.pop()
+        visited = {self}
+        pending = [self]
+        while pending:
+            observers = pending.pop()
             for guard in tuple(observers.guards):
                 guard()
-            more = observers.joined - asked
-            asked |= more
-            to_ask += more
+            unvisited = observers.joined - visited
+            visited |= unvisited
+            pending += unvisited
 
     def notify(self) -> None:
         """Report that the log has grown or the clock has moved."""
@@ -253,7 +252,7 @@ class Observers:
                 key, value = self.model.told(update)
                 self._fire("update", UpdateEvent(key, value, node_of(source).hex(), update))
                 self._fire("change", key, value)
-                self._fire(f"{OF_ONE_KEY}{key}", value)
+                self._fire(f"{KEY_EVENT_PREFIX}{key}", value)
             for record, source in removed or ():
                 self._fire("removed", Update.of(record, source))
             log = self.model.log
@@ -263,22 +262,22 @@ class Observers:
     def join(self, other: "Observers") -> None:
         """Link two models as clones: each receives at once what the other accepts."""
         forward = _forward(self.model, other.model)
-        there = self.readers.add(forward)
-        back = other.readers.add(_forward(other.model, self.model))
+        outgoing = self.readers.add(forward)
+        incoming = other.readers.add(_forward(other.model, self.model))
 
-        def part() -> None:
-            there.close()
-            back.close()
+        def detach() -> None:
+            outgoing.close()
+            incoming.close()
             self.joined.discard(other)
             other.joined.discard(self)
-            for one in (self, other):
-                one.clones.discard(part)
-                one._fire("unclone", len(one.clones))
-            for one in (self, other):
-                one._raise_first()
+            for observers in (self, other):
+                observers.clones.discard(detach)
+                observers._fire("unclone", len(observers.clones))
+            for observers in (self, other):
+                observers._raise_first()
 
-        self.clones.add(part)
-        other.clones.add(part)
+        self.clones.add(detach)
+        other.clones.add(detach)
         self.joined.add(other)
         other.joined.add(self)
         forward()
@@ -287,15 +286,15 @@ class Observers:
 def _forward(model: Observed, other: Observed) -> Callable[[], None]:
     """Return a function that passes everything new in `model` on to `other`."""
     cursor = 0
-    under_way = False
+    is_forwarding = False
 
     def forward() -> None:
-        nonlocal cursor, under_way
-        if under_way:
+        nonlocal cursor, is_forwarding
+        if is_forwarding:
             return  # `other` passes back what it has just received
         start = cursor
         cursor = model.log.end
-        under_way = True
+        is_forwarding = True
         receiver = other
         if not other.clock.covers_all(model.floor.items()):  # `model` was reset
             receiver = other.blank()
@@ -311,6 +310,6 @@ def _forward(model: Observed, other: Observed) -> Callable[[], None]:
                 other.become(receiver)
                 other.observed.notify()
         finally:
-            under_way = False
+            is_forwarding = False
 
     return forward

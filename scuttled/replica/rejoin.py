@@ -76,44 +76,44 @@ class Rejoined:
         return (
             f"model {self.model} was reset to the state of {self.peer}, which has forgotten "
             f"deletions that this node never saw: the peer had {self.covered} of {self.held} "
-            f"updates of this node, {_named(self.issued, self.issued_count)} reissued, "
-            f"{_named(self.dropped, self.dropped_count)} dropped{life}"
+            f"updates of this node, {_count_with_keys(self.issued, self.issued_count)} reissued, "
+            f"{_count_with_keys(self.dropped, self.dropped_count)} dropped{life}"
         )
 
 
 def rejoin(
-    model: Slots, whole: Slots, author: Author, mode: Rejoin, report: Rejoined
+    model: Slots, snapshot: Slots, author: Author, mode: Rejoin, report: Rejoined
 ) -> DiscardedState:
-    """Replace `model` by `whole`, a peer's state, and fill in `report`.
+    """Replace `model` by `snapshot`, a peer's state, and fill in `report`.
 
     Updates that only this node had are written again as `mode` says, unless they expired or the new
     state outranks them. Returns the old state, for the caller to free in chunks.
     """
     # Only this node has the updates that the peer's clock does not cover.
-    missing = model.log.missing(whole.clock.items())
-    alone = [Entry(record, source) for _, record, source in missing]
+    missing = model.log.missing(snapshot.clock.items())
+    local_only = [Entry(record, source) for _, record, source in missing]
     report.held = model.log.live
-    report.taken = whole.log.live
-    report.covered = report.held - len(alone)
-    if model.clock[author.source] > whole.clock[author.source]:
+    report.taken = snapshot.log.live
+    report.covered = report.held - len(local_only)
+    if model.clock[author.source] > snapshot.clock[author.source]:
         author.begin_life(author.life + 1)
         report.life = author.life
     unclaimed = model.unclaimed
-    discarded = model.become(whole)
-    has_room = model.has_room  # the peer's state may have none for a new life as another source
+    discarded = model.become(snapshot)
+    has_room = model.has_room  # the peer's state may have no room for a new life's source
     changes = []
-    for entry in sorted(alone, key=lambda entry: (entry.record[:STAMP_BYTES], entry.source)):
+    for entry in sorted(local_only, key=lambda entry: (entry.record[:STAMP_BYTES], entry.source)):
         slot = parse(*entry)
         if model.dominates(slot):
             continue
         if 0 < slot.expires_ms <= report.at_ms:
             continue
-        own = node_of(slot.source) == author.node_id and slot.timestamp > FALLBACK_STAMP_MAX
+        is_own = node_of(slot.source) == author.node_id and slot.timestamp > FALLBACK_STAMP_MAX
         # If the model's clock was given up (see node/clock_repair), any update may exist only here.
-        own |= unclaimed and slot.timestamp > FALLBACK_STAMP_MAX
+        is_own |= unclaimed and slot.timestamp > FALLBACK_STAMP_MAX
         # A CLEAR is never written again: with a new timestamp it would void all later writes of
         # others.
-        wanted = mode is Rejoin.ALL or (mode is Rejoin.OWN and own)
+        wanted = mode is Rejoin.ALL or (mode is Rejoin.OWN and is_own)
         change = change_of(entry.record)
         if slot.slot != CLEAR and wanted and has_room and len(change) <= CHANGE_BYTES_MAX:
             changes.append(change)
@@ -130,7 +130,7 @@ def rejoin(
     return discarded
 
 
-def _named(keys: list[str], count: int) -> str:
+def _count_with_keys(keys: list[str], count: int) -> str:
     """Return a count with the first keys, like `3 (a, b, c)`, or `none`."""
     if not count:
         return "none"

@@ -66,11 +66,11 @@ class DiscardedState(NamedTuple):
     def free(self, count: int) -> bool:
         """Free about `count` updates. Returns False once everything is freed."""
         del self.segments[-max(count // SEGMENT_ENTRIES, 1) :]
-        for held in self.dicts:
-            share = min(count, len(held))
+        for mapping in self.dicts:
+            share = min(count, len(mapping))
             count -= share
             for _ in range(share):
-                held.popitem()
+                mapping.popitem()
         return bool(self.segments) or any(self.dicts)
 
 
@@ -130,7 +130,7 @@ class Scuttlebutt(SourceLimits, ABC):
         # `_compact` runs when the log holds this many entries.
         self._compact_at = COMPACT_ENTRIES_MIN
         # Result of `clock_hash`, with the revision of the clock that it belongs to.
-        self._hashed: tuple[int, bytes] | None = None
+        self._cached_hash: tuple[int, bytes] | None = None
         # None until a callback, stream or clone needs them.
         self.observers: Observers | None = None
 
@@ -188,14 +188,13 @@ class Scuttlebutt(SourceLimits, ABC):
         return Update.of(self.write_all([change], wall_ms)[0], self.author.source)
 
     def write_all(self, changes: Sequence[bytes], wall_ms: int) -> list[bytes]:
-        """Stamp, apply and log changes of this node, in this order. Returns their records.
-        `changes` must not be empty.
+        """Stamp, apply and log one or more changes of this node, in order. Returns their records.
 
         Raises Refused if the model has no room for the author as a new source, and DataError if a
         change is larger than peers accept (I7). Nothing is written then.
         """
         if self.observers is not None:
-            self.observers.admit()
+            self.observers.check_guards()
         largest = max(map(len, changes))
         if largest > CHANGE_BYTES_MAX:
             raise DataError(f"a change of {largest} bytes, at most {CHANGE_BYTES_MAX}")
@@ -247,7 +246,7 @@ class Scuttlebutt(SourceLimits, ABC):
         invalid. Runs before it are kept, which is harmless, since no clock claims them.
         """
         if self.observers is not None:
-            self.observers.admit()
+            self.observers.check_guards()
         start = self.log.end
         future: dict[Source, Stamp] = {}
         refused = 0
@@ -265,10 +264,10 @@ class Scuttlebutt(SourceLimits, ABC):
                 continue
             newest = max(records)
             if newest[:STAMP_BYTES] > limit:
-                late = [record for record in records if record[:STAMP_BYTES] > limit]
+                too_new = [record for record in records if record[:STAMP_BYTES] > limit]
                 records = [record for record in records if record[:STAMP_BYTES] <= limit]
-                future[source] = Stamp(min(late)[:STAMP_BYTES])
-                refused += len(late)
+                future[source] = Stamp(min(too_new)[:STAMP_BYTES])
+                refused += len(too_new)
                 if not records:
                     continue
                 newest = max(records)
@@ -277,7 +276,7 @@ class Scuttlebutt(SourceLimits, ABC):
         received = Received(start, self.log.end, future, refused, doubted)
         if self.observers is not None:
             if doubted:
-                self.observers.doubted(offered, runs)
+                self.observers.report_unverified(offered, runs)
             self.observers.report_stale(runs, start)
             self.observers.notify()
         return received
@@ -289,7 +288,7 @@ class Scuttlebutt(SourceLimits, ABC):
         TooManySources, without a change, if the clock would have too many sources.
         """
         if self.observers is not None:
-            self.observers.admit()
+            self.observers.check_guards()
         theirs = dict(times)
         clock = self.clock
         check_together(clock, theirs, self.name)
@@ -320,8 +319,8 @@ class Scuttlebutt(SourceLimits, ABC):
         """
         known = [source for source, time in times.items() if 0 < self.clock[source] <= time]
         held = self.log.sources() if known else set()
-        gone = [source for source in known if source not in held]
-        for source in gone:
+        removed = [source for source in known if source not in held]
+        for source in removed:
             self.clock.drop(source)
             self.floor.drop(source)
             self.folded.drop(source)  # so that it is the latest one
@@ -329,8 +328,8 @@ class Scuttlebutt(SourceLimits, ABC):
         while len(self.folded) > SOURCES_MAX:
             self.folded.drop(next(iter(self.folded.items()))[0])
         if self.log.storage.stored:
-            self.log.storage.folded += gone
-        return bool(gone)
+            self.log.storage.folded += removed
+        return bool(removed)
 
     def _accept(self, source: Source, records: Sequence[bytes]) -> None:
         """Apply records of one source and append the accepted ones to the log."""
@@ -430,14 +429,14 @@ class Scuttlebutt(SourceLimits, ABC):
         free in chunks.
         """
         discarded = DiscardedState([], [*self.log.segments])
-        discarded.dicts.extend(held for held in vars(self).values() if isinstance(held, dict))
+        discarded.dicts.extend(value for value in vars(self).values() if isinstance(value, dict))
         assert self.log.end <= whole.log.forgotten + 1, "more was written than fits in the gap"
         whole.log.storage.replace(self.log.storage)
         whole.observers = self.observers
         if self.log.removed is not None:
-            stays = {(record, source) for _, record, source in whole.log.entries()}
+            kept = {(record, source) for _, record, source in whole.log.entries()}
             before = [(record, source) for _, record, source in self.log.entries()]
-            whole.log.removed = self.log.removed + [entry for entry in before if entry not in stays]
+            whole.log.removed = self.log.removed + [entry for entry in before if entry not in kept]
         # Replace every field, including those that a data type adds. A list of names would miss the
         # fields of users' types. A separate object for the state would cost each update on the hot
         # path one more attribute lookup.
@@ -499,10 +498,11 @@ class Scuttlebutt(SourceLimits, ABC):
         revision = self.clock.revision
         self.floor.merge((floor or {}).items())
         self.sharers = marks.sharers
-        for own in dict.fromkeys((self.author.source, self.author.before)):
-            written = [r for r, source in zip(records, sources, strict=True) if source == own]
+        for own_source in dict.fromkeys((self.author.source, self.author.before)):
+            pairs = zip(records, sources, strict=True)
+            written = [record for record, source in pairs if source == own_source]
             if written:
-                self.clock.rise(own, timestamp_of(max(written)))
+                self.clock.rise(own_source, timestamp_of(max(written)))
         storage = self.log.storage
         storage.clock.merge(self.clock.items())
         storage.on_disk.revision = revision
@@ -523,12 +523,12 @@ class Scuttlebutt(SourceLimits, ABC):
 
     def clock_hash(self) -> bytes:
         """Return 8 bytes that are equal where name and clock are. Cached until the clock moves."""
-        if self._hashed is None or self._hashed[0] != self.clock.revision:
+        if self._cached_hash is None or self._cached_hash[0] != self.clock.revision:
             digest = blake2b(self.name.encode(), digest_size=8)
             for source, time in sorted(self.clock.items()):
                 digest.update(source + stamp(time))
-            self._hashed = (self.clock.revision, digest.digest())
-        return self._hashed[1]
+            self._cached_hash = (self.clock.revision, digest.digest())
+        return self._cached_hash[1]
 
     @property
     def is_saved(self) -> bool:

@@ -116,19 +116,19 @@ def verify(
     Returns the valid runs, the number of other updates by reason, and the sources of those.
     """
     kept_runs: list[Run] = []
-    why_not: Counter[str] = Counter()
+    reasons: Counter[str] = Counter()
     sources: list[Source] = []
     for source, records in runs:
         kept = []
         for record in records:
-            if why := verifier(model, source, record):
-                why_not[why] += 1
+            if reason := verifier(model, source, record):
+                reasons[reason] += 1
             else:
                 kept.append(record)
         if len(kept) < len(records):
             sources.append(source)
         kept_runs.append((source, kept))
-    return kept_runs, why_not, sources
+    return kept_runs, reasons, sources
 
 
 def change_of(record: bytes) -> bytes:

@@ -61,7 +61,7 @@ OPTION_MS_MAX = 100 * 366 * 86_400_000  # one hundred years
 # Per call, so that a million slots that expire or are deleted together do not block the loop.
 EXPIRED_PER_CALL_MAX = 2048
 TOMBSTONES_PER_CALL_MAX = 2048
-EXPIRIES_MIN = 1024  # in a heap with fewer, void ones may stay
+EXPIRIES_MIN = 1024  # a smaller heap is not cleaned of its void entries
 
 IsStable = Callable[[Source, int], bool]  # True if every member covers the source up to that time
 
@@ -107,8 +107,8 @@ class Slots(Scuttlebutt):
     @property
     def count(self) -> int:
         """Number of slots with a value. Expired ones count until `expire` has processed them."""
-        own = (CLEAR in self._slots) + (OPTIONS in self._slots)
-        return len(self._slots) - len(self._tombstones) - own
+        internal = (CLEAR in self._slots) + (OPTIONS in self._slots)
+        return len(self._slots) - len(self._tombstones) - internal
 
     @property
     def memory_bytes(self) -> int:
@@ -118,12 +118,12 @@ class Slots(Scuttlebutt):
         """Return the number of slots that a reader sees now."""
         now_ms = self.now_ms()
         unannounced = 0
-        places = [0]
-        for at in places:  # in a heap, the entries at 2 * at + 1 and 2 * at + 2 expire no earlier
-            if at < len(self._expiries) and self._expiries[at][0] <= now_ms:
-                _, slot, position = self._expiries[at]
+        indexes = [0]
+        for index in indexes:  # walks the heap: the children of an entry expire no earlier than it
+            if index < len(self._expiries) and self._expiries[index][0] <= now_ms:
+                _, slot, position = self._expiries[index]
                 unannounced += self._slots.get(slot) == position
-                places += (2 * at + 1, 2 * at + 2)
+                indexes += (2 * index + 1, 2 * index + 2)
         return self.count - unannounced
 
     def label(self, slot: Slot) -> bytes:
@@ -180,13 +180,13 @@ class Slots(Scuttlebutt):
     @property
     def options(self) -> dict[str, Any]:
         """The settings of this model, which all nodes share. {} if they are not valid."""
-        found = self.lookup(OPTIONS)
-        return {} if found is None else read_object(found.payload)
+        slot = self.lookup(OPTIONS)
+        return {} if slot is None else read_object(slot.payload)
 
     def set_options(self, wall_ms: int, **options: Any) -> Update:
         """Change the given settings and keep the others."""
-        whole = json.dumps({**self.options, **options}).encode()
-        return self.fill(OPTIONS, OWN, whole, wall_ms)
+        payload = json.dumps({**self.options, **options}).encode()
+        return self.fill(OPTIONS, OWN, payload, wall_ms)
 
     @property
     def keeps_deleted(self) -> bool:
@@ -197,8 +197,8 @@ class Slots(Scuttlebutt):
         """Return a setting that is a duration, in ms, or 0 if it is missing or invalid."""
         if OPTIONS not in self._slots:  # the usual case, and every write calls this
             return 0
-        found = self.options.get(name, 0)
-        return min(max(found, 0), OPTION_MS_MAX) if type(found) is int else 0
+        value = self.options.get(name, 0)
+        return min(max(value, 0), OPTION_MS_MAX) if type(value) is int else 0
 
     def lookup(self, slot: bytes) -> Slot | None:
         """Return the slot with that name, even if it is deleted or expired, or None."""
@@ -222,15 +222,15 @@ class Slots(Scuttlebutt):
     def dominates(self, other: Slot) -> bool:
         """Return True if this state outranks `other`, by the same slot or by a CLEAR."""
         rank = (stamp(other.timestamp), other.source)
-        found = self.lookup(other.slot)
-        if found is not None and (stamp(found.timestamp), found.source) > rank:
+        current = self.lookup(other.slot)
+        if current is not None and (stamp(current.timestamp), current.source) > rank:
             return True
         return self._void is not None and rank < self._void
 
     def live(self, slot: bytes, wall_ms: int) -> Slot | None:
         """Return the slot if a reader sees it at that time, or None."""
-        found = self.lookup(slot)
-        return found if found is not None and self.is_shown(found, wall_ms) else None
+        current = self.lookup(slot)
+        return current if current is not None and self.is_shown(current, wall_ms) else None
 
     def history(self, clock: Clock) -> Iterable[Update]:
         """Return all updates held that `clock` does not cover, in rank order."""
@@ -253,9 +253,9 @@ class Slots(Scuttlebutt):
 
     def drop(self, wall_ms: int) -> int:
         """Void everything written so far, on all nodes. Returns the number of keys removed."""
-        gone = self.count
+        removed = self.count
         self.fill(CLEAR, OWN, b"", wall_ms)
-        return gone
+        return removed
 
     @property
     def cleared(self) -> bool:
@@ -348,22 +348,22 @@ class Slots(Scuttlebutt):
         Only considers slots that were deleted or expired before `before_ms`, so that watchers see
         the deletion first, and only the next TOMBSTONES_PER_CALL_MAX.
         """
-        gone = 0
+        removed = 0
         for slot, position in list(islice(self._tombstones.items(), TOMBSTONES_PER_CALL_MAX)):
-            dead = parse(*self.log.entry(position))
-            if died_ms(dead) > before_ms:
+            tombstone = parse(*self.log.entry(position))
+            if died_ms(tombstone) > before_ms:
                 continue
-            if not is_stable(dead.source, dead.timestamp):
-                # It may stay so for ever, if its source is gone. The others must not wait for it.
+            if not is_stable(tombstone.source, tombstone.timestamp):
+                # It may never become stable if its source is gone, so it must not block others.
                 self._tombstones[slot] = self._tombstones.pop(slot)
                 continue
             if not alone:
-                self.floor.rise(dead.source, dead.timestamp)
+                self.floor.rise(tombstone.source, tombstone.timestamp)
             del self._slots[slot]
             self._free(slot, position, self.log.entry(position).record)
             self.log.forget(position)
-            gone += 1
-        return gone
+            removed += 1
+        return removed
 
     def oldest_tombstones(self) -> list[Slot]:
         """Return the next slots that wait to be collected, TOMBSTONES_PER_CALL_MAX at most."""
@@ -431,7 +431,7 @@ class Slots(Scuttlebutt):
                         continue
                     self._free(slot, position, old)
                 elif not plain and record[KIND_AT] & KIND_BITS == DELETED:
-                    # It may have been on its way here when all members had it, and collected it.
+                    # This tombstone may have been collected while a copy was still on its way.
                     if self.floor[source] >= timestamp_of(record):
                         continue
                 slots[slot] = end
@@ -497,9 +497,9 @@ class Slots(Scuttlebutt):
         if kind & KIND_BITS == DELETED:
             self._tombstones[slot] = position
         elif kind & EXPIRES:
-            at = SLOT_AT + len(slot)
-            when = int.from_bytes(record[at : at + EXPIRY_BYTES], "big")
-            heappush(self._expiries, (when, slot, position))
+            offset = SLOT_AT + len(slot)
+            expires_ms = int.from_bytes(record[offset : offset + EXPIRY_BYTES], "big")
+            heappush(self._expiries, (expires_ms, slot, position))
             if 2 * self._void_expiries > len(self._expiries) >= EXPIRIES_MIN:
                 # A lease of a day that is renewed every second would leave 86,400 void entries.
                 self._expiries = [e for e in self._expiries if self._slots.get(e[1]) == e[2]]

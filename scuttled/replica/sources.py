@@ -30,11 +30,11 @@ def check_sources(count: int, model: str) -> None:
         raise TooManySources(model, _too_many(count, model))
 
 
-def check_together(one: Clock, other: Mapping[Source, int], model: str) -> None:
+def check_together(clock: Clock, other: Mapping[Source, int], model: str) -> None:
     """Raise TooManySources if two clocks have too many sources to be merged."""
-    if len(one) + len(other) > SOURCES_MAX:
-        new = sum(not one[source] for source in other)
-        check_sources(len(one) + new if new else 0, model)
+    if len(clock) + len(other) > SOURCES_MAX:
+        new = sum(not clock[source] for source in other)
+        check_sources(len(clock) + new if new else 0, model)
 
 
 class Crowding(NamedTuple):
@@ -61,12 +61,12 @@ class SourceLimits:
 
     def check_source_limit(self, *, bridged: bool = False) -> None:
         """Raise Refused if there is no room for the author, or for another bridged client."""
-        most = BRIDGED_SOURCES_MAX if bridged else self._limit()
-        if len(self.clock) >= most:
-            move = f"scuttled -m {quote(self.name)} export F && scuttled -m OTHER import F"
+        limit = BRIDGED_SOURCES_MAX if bridged else self._limit()
+        if len(self.clock) >= limit:
+            move_hint = f"scuttled -m {quote(self.name)} export F && scuttled -m OTHER import F"
             raise Refused(
-                f"model '{self.name}' has the maximum of {most:,} sources",
-                hint=GUEST_HINT if self.author.is_guest else move,
+                f"model '{self.name}' has the maximum of {limit:,} sources",
+                hint=GUEST_HINT if self.author.is_guest else move_hint,
             )
 
     @property
@@ -91,8 +91,8 @@ class SourceLimits:
             return Crowding("full", f"{message}: this node can't write to it")
         if count >= BRIDGED_SOURCES_MAX:
             return Crowding("bridged", f"{message}: npm peers with new ids are rejected")
-        most = "each npm id, program and life of a node that has written counts"
-        return Crowding("many", f"{message}: {most}")
+        explanation = "each npm id, program and life of a node that has written counts"
+        return Crowding("many", f"{message}: {explanation}")
 
 
 def _too_many(count: int, model: str) -> str:

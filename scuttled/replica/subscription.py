@@ -49,39 +49,39 @@ class Follower:
 
         After None, call again as soon as `has_news` returns True.
         """
-        if self._cursor < self.model.log.end and not self._gather():
+        if self._cursor < self.model.log.end and not self._read_log():
             return None
         self._release()
         while self._waiting:
-            at, source, position = entry = heappop(self._waiting)
+            stamp, source, position = entry = heappop(self._waiting)
             if source in self._held or not self._is_final(entry):
                 heappush(self._held.setdefault(source, []), entry)
                 continue
-            self.given[source] = timestamp_of(at)
+            self.given[source] = timestamp_of(stamp)
             for _, record, _ in self.model.log.entries(position, position + 1):  # none: a hole
                 return parse(record, source)
         return None
 
     def _is_final(self, entry: _Entry) -> bool:
         """Return whether the clock covers an update, and it is on disk."""
-        at, source, position = entry
-        covered = self.model.clock.covers(source, timestamp_of(at))
+        stamp, source, position = entry
+        covered = self.model.clock.covers(source, timestamp_of(stamp))
         return covered and position < self.model.log.durable
 
     def _release(self) -> None:
         """Examine the updates of a source again if the first one no longer has to be held.
 
-        Only the first ones are looked at. A node that catches up holds all that it receives until
+        The others are not checked. A node that catches up holds all that it receives until
         the clock moves.
         """
-        looked = (self.model.clock.revision, self.model.log.durable)
-        if looked != self._scanned:
-            self._scanned = looked
+        progress = (self.model.clock.revision, self.model.log.durable)
+        if progress != self._scanned:
+            self._scanned = progress
             sources = [source for source, held in self._held.items() if self._is_final(held[0])]
             for entry in chain.from_iterable(map(self._held.pop, sources)):
                 heappush(self._waiting, entry)
 
-    def _gather(self) -> bool:
+    def _read_log(self) -> bool:
         """Read new entries of the log. Returns False if there are more than fit into one call."""
         log = self.model.log
         if self._cursor < log.origin:  # after a RESET, only `given` says what was returned

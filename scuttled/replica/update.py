@@ -84,10 +84,10 @@ def outranks(record: bytes, source: Source, other: bytes, other_source: Source) 
     arrival win a tie, so its replicas differ for ever.) Two changes should never have the same
     rank. If damage causes that, the greater bytes win, so that all nodes still agree.
     """
-    mine = record[:STAMP_BYTES]
+    ours = record[:STAMP_BYTES]
     theirs = other[:STAMP_BYTES]
-    if mine != theirs:
-        return mine > theirs
+    if ours != theirs:
+        return ours > theirs
     return source > other_source or (source == other_source and record > other)
 
 

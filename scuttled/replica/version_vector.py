@@ -56,8 +56,8 @@ class Clock:
 
     def covers_all(self, times: Iterable[tuple[Source, int]]) -> bool:
         """Return True if the clock covers all of `times`."""
-        mine = self._times
-        return all(mine.get(source, 0) >= timestamp for source, timestamp in times)
+        ours = self._times
+        return all(ours.get(source, 0) >= timestamp for source, timestamp in times)
 
     def rise(self, source: Source, timestamp: int) -> bool:
         """Cover `source` up to `timestamp`. Returns False if the clock already did."""

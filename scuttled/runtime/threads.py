@@ -15,7 +15,7 @@ import trio
 
 T = TypeVar("T")
 
-YIELDS_S = 0.0001  # most writes to the journal take a third of this
+SPIN_S = 0.0001  # most writes to the journal take a third of this
 
 # Work that yields what it has to wait for before its next step: None (other tasks run), a result
 # that is set in this event loop, or an async function.
@@ -57,7 +57,7 @@ async def in_thread(work: Callable[[], T], *, limiter: trio.CapacityLimiter | No
 async def in_thread_or_inline(
     work: Callable[[], T], *, limiter: trio.CapacityLimiter | None = None
 ) -> T:
-    """Do the same. If there is no thread to be had, block the event loop with the work."""
+    """Like `in_thread`, but block the event loop with the work if no thread can be started."""
     try:
         return await in_thread(work, limiter=limiter)
     except NoThread:
@@ -104,11 +104,11 @@ class Worker:
         self._work: Callable[[], object] | None = None
         self._error: BaseException | None = None
         self._is_late = False  # the event loop goes on without waiting
-        self._begun = Lock()
-        self._begun.acquire()
+        self._start_signal = Lock()
+        self._start_signal.acquire()
         self._ended = Lock()
         self._ended.acquire()
-        # It must not keep the process: a disk that stands still may hold it for ever.
+        # It must not keep the process alive: a disk that hangs may block it for ever.
         self._thread = Thread(target=self._run, name="scuttled-worker", daemon=True)
         try:
             self._thread.start()
@@ -118,12 +118,12 @@ class Worker:
 
     def _run(self) -> None:
         while True:
-            self._begun.acquire()
+            self._start_signal.acquire()
             if self._work is None:
                 return
             self._do()
             self._ended.release()
-            # If the event loop gives up after this line, it looks once more.
+            # If the event loop gives up after this line, it checks once more.
             if self._is_late:
                 self._wake()
 
@@ -138,17 +138,17 @@ class Worker:
         """Begin with `work`. Earlier work must have ended."""
         self._work = work
         if self._has_thread:
-            self._begun.release()
+            self._start_signal.release()
         else:
             self._do()
             self._ended.release()
 
-    def has_ended(self, patience_s: float) -> bool:
+    def has_ended(self, timeout_s: float) -> bool:
         """Wait for the end of the work, and raise its error.
 
-        Returns False if it takes longer than `patience_s`. Then `wake` will be called.
+        Returns False if it takes longer than `timeout_s`. Then `wake` will be called.
         """
-        if not ((patience_s > 0 and self._ends_soon()) or self._ended.acquire(timeout=patience_s)):
+        if not ((timeout_s > 0 and self._ends_soon()) or self._ended.acquire(timeout=timeout_s)):
             self._is_late = True
             if not self._ended.acquire(blocking=False):
                 return False
@@ -156,11 +156,8 @@ class Worker:
         return self._outcome()
 
     def _ends_soon(self) -> bool:
-        """Return True if the work ends while the event loop only lends its processor.
-
-        That takes half as long as to sleep and be woken.
-        """
-        ends_s = perf_counter() + YIELDS_S
+        """Spin for SPIN_S, and return whether the work ended. Twice as fast as a sleep and wake."""
+        ends_s = perf_counter() + SPIN_S
         while perf_counter() < ends_s:
             if self._ended.acquire(blocking=False):
                 return True
@@ -178,4 +175,4 @@ class Worker:
         """End the thread, if it is idle."""
         self._work = None
         if self._has_thread:
-            self._begun.release()
+            self._start_signal.release()

@@ -35,7 +35,7 @@ READERS_MAX = 64  # tasks that wait for a socket; with more, short waits cost as
 class ShortWaits(trio.abc.Instrument):
     """Lets a task that has handled a message wait for the next one without trio.
 
-    To suspend a task and to resume it takes a fifth of the time of a small write. So a reader first
+    Suspending and resuming a task takes a fifth of the time of a small write. So a reader first
     waits in the kernel itself: for its socket, for everything that trio waits for, and at most
     until the next deadline. It does so only while no other task can run, so none is delayed. This
     is for processes with one event loop, which call `begin`.
@@ -51,11 +51,11 @@ class ShortWaits(trio.abc.Instrument):
 
         trio does not reveal it, but the process has no other epoll.
         """
-        found = [
+        epolls = [
             path for path in glob("/proc/self/fd/*") if os.path.realpath(path).endswith(_EPOLL)
         ]
-        if len(found) == 1:
-            self._loop = int(os.path.basename(found[0]))
+        if len(epolls) == 1:
+            self._loop = int(os.path.basename(epolls[0]))
             trio.lowlevel.add_instrument(self)
 
     def task_scheduled(self, task: trio.lowlevel.Task) -> None:
@@ -99,7 +99,7 @@ class Wakeup:
     def __init__(self) -> None:
         self._rung = False
         self._waiter: trio.lowlevel.Task | None = None
-        self._thread = 0  # that of the waiter
+        self._thread = 0  # the id of the waiter's thread
         self._error: Exception | None = None  # for the waiter to raise (see `InlineBatch`)
 
     def ring(self) -> None:

@@ -152,9 +152,9 @@ class VirtualWorker(Worker):
         self._do()
         self._work = None
 
-    def has_ended(self, patience_s: float) -> bool:
+    def has_ended(self, timeout_s: float) -> bool:
         if self._work is not None:
-            if patience_s >= 0:
+            if timeout_s >= 0:
                 return False
             self._finish()
         return self._outcome()

@@ -203,7 +203,7 @@ class SimulatedStream(trio.abc.HalfCloseableStream):
             if not unsent:
                 return
 
-    def takes_some(self) -> bool:
+    def can_send(self) -> bool:
         """Return True if data can be sent without waiting, like a kernel's poll.
 
         Sometimes it returns False in spite of free space, so that the code that waits is tested,

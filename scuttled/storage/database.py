@@ -22,7 +22,7 @@ from scuttled.storage.schema import meta_crc, migrate, model_crc, time_crc
 CACHE_KIB = 2048
 # A start deletes sources that no model contains any more, if there are at least this many.
 UNUSED_MIN = 1000
-PATIENCE_MS = 5000  # how long to wait for other programs that have locked the database
+BUSY_TIMEOUT_MS = 5000  # how long to wait for other programs that have locked the database
 ROW_BYTES = 22  # approximate size of a row of entries without its record
 PAGES_MAX = 1_073_741_823  # SQLite's own limit
 
@@ -51,12 +51,12 @@ class Database:
 
     def __init__(self, path: Path, sync: str) -> None:
         self.path = path
-        # The journal of what a transaction saves is deleted next, so it has to be on disk.
+        # A transaction has to be on disk, since the journal files that it covers are deleted next.
         self._level = "off" if sync == "off" else "full"
         self._source_ids: dict[Source, int] = {}
         self._models: dict[str, _StoredModel] = {}
         self._files = (str(path), f"{os.path.realpath(path)}-wal")  # beside the target of a link
-        # Size of the write-ahead log, and of both files, when they were last looked at.
+        # Size of the write-ahead log, and of both files, when they were last measured.
         self.wal_bytes = 0
         self.bytes = 0
         # True after a transaction has failed. What is kept in memory about the tables is then read
@@ -75,27 +75,27 @@ class Database:
         quota has none, the kernel kills the process (SIGBUS). There, the index is always in memory.
         """
         is_btrfs = os.statvfs(self.path.parent).f_files == 0  # it has no fixed number of files
-        for is_alone in (True,) if is_btrfs else (False, True):
+        for exclusive in (True,) if is_btrfs else (False, True):
             self.db = sqlite3.connect(
                 self.path,
-                timeout=PATIENCE_MS / 1000,
+                timeout=BUSY_TIMEOUT_MS / 1000,
                 isolation_level=None,
                 check_same_thread=False,
                 cached_statements=32,
             )
             try:
-                self.is_new = self._set_up(is_alone=is_alone)
+                self.is_new = self._set_up(exclusive=exclusive)
                 self._inodes = self._measure_files()
                 return
             except BaseException as error:
                 self.db.close()
                 code = getattr(error, "sqlite_errorcode", 0)
-                if is_alone or code != sqlite3.SQLITE_IOERR_SHMSIZE:
+                if exclusive or code != sqlite3.SQLITE_IOERR_SHMSIZE:
                     raise
 
-    def _set_up(self, *, is_alone: bool) -> bool:
+    def _set_up(self, *, exclusive: bool) -> bool:
         db = self.db
-        if is_alone:
+        if exclusive:
             db.execute("PRAGMA locking_mode = exclusive")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(f"PRAGMA synchronous = {self._level}")
@@ -131,23 +131,23 @@ class Database:
 
     def load(self, progress: Progress) -> Iterator[SavedModel]:
         """Yield every saved model. Raises Damaged, possibly after some of them."""
-        reader = _Reader(self.path, progress)
-        with disk_errors(self.path, "can't read"), reader.sane():
+        reader = _LoadProgress(self.path, progress)
+        with disk_errors(self.path, "can't read"), reader.checking_rows():
             db = self.db
-            reader.bytes_all = _first(db, "PRAGMA page_count") * _first(db, "PRAGMA page_size")
-            sources = {i: Source(s) for i, s in db.execute("SELECT id, source FROM sources")}
-            self._source_ids = {source: i for i, source in sources.items()}
+            reader.total_bytes = _scalar(db, "PRAGMA page_count") * _scalar(db, "PRAGMA page_size")
+            rows = db.execute("SELECT id, source FROM sources")
+            sources = {number: Source(source) for number, source in rows}
+            self._source_ids = {source: number for number, source in sources.items()}
             known = KnownSources(sources)
             self._models.clear()
             unused = set(self._source_ids)
             for row in db.execute("SELECT id, name, type, rows, crc FROM models").fetchall():
-                i, name, data_type, count, crc = row
-                check_intact(
-                    model_crc(i, name, data_type, count) == crc, self.path, "the list of models"
-                )
-                held = _StoredModel(i, data_type, self._log_tables(i, name), count)
-                saved = self._load_model(reader, held, name, known)
-                self._models[name] = held
+                number, name, data_type, count, crc = row
+                is_intact = model_crc(number, name, data_type, count) == crc
+                check_intact(is_intact, self.path, "the list of models")
+                stored = _StoredModel(number, data_type, self._log_tables(number, name), count)
+                saved = self._load_model(reader, stored, name, known)
+                self._models[name] = stored
                 for used in (saved.sources, saved.clock, saved.floor):
                     unused.difference_update(used)
                 yield saved
@@ -169,19 +169,20 @@ class Database:
             self._source_ids = {s: i for s, i in self._source_ids.items() if s not in unused}
 
     def _load_model(
-        self, reader: "_Reader", held: _StoredModel, name: str, sources: KnownSources
+        self, reader: "_LoadProgress", stored: _StoredModel, name: str, sources: KnownSources
     ) -> SavedModel:
-        saved = SavedModel(name, held.data_type, [], [], [], {}, marks=self._load_marks(name))
-        held.log.load(saved, sources, reader.read)
-        whole = held.counted in (UNCOUNTED, len(saved.positions))
+        saved = SavedModel(name, stored.data_type, [], [], [], {}, marks=self._load_marks(name))
+        stored.log.load(saved, sources, reader.read)
+        is_complete = stored.counted in (UNCOUNTED, len(saved.positions))
         in_order = all(map(lt, saved.positions, saved.positions[1:]))
-        check_intact(whole and in_order, self.path, f"the {held.counted} rows of model {name}")
+        what = f"the {stored.counted} rows of model {name}"
+        check_intact(is_complete and in_order, self.path, what)
         for table, times in (("clocks", saved.clock), ("floors", saved.floor)):
             statement = f"SELECT source, time, crc FROM {table} WHERE model = ?"  # noqa: S608 - ours
-            for s, time, crc in self.db.execute(statement, (held.number,)):
+            for s, time, crc in self.db.execute(statement, (stored.number,)):
                 source = sources.numbered[s]
-                is_good = time_crc(time, source, name) == crc
-                check_intact(is_good, self.path, f"the {table} of {name}")
+                is_intact = time_crc(time, source, name) == crc
+                check_intact(is_intact, self.path, f"the {table} of {name}")
                 times[source] = time
         return saved
 
@@ -196,7 +197,7 @@ class Database:
         """Save the whole batch, or nothing if this raises StorageError.
 
         It is on disk when this returns, unless `sync` is off: the journal of it is deleted next.
-        Waits for other programs that have locked the database, and raises Locked after PATIENCE_MS.
+        If another program has locked the database, waits for BUSY_TIMEOUT_MS, then raises Locked.
         """
         with disk_errors(self.path, "can't write"), self._transaction():
             for model in batch.models:
@@ -213,8 +214,8 @@ class Database:
     def note(self, meta: Meta) -> None:
         """Save `meta` so that it is durable when this returns, with everything written before.
 
-        This holds for any sync level. That a daemon runs has to be on disk before anything that a
-        power cut may take. Otherwise the next start would find that the last stop was clean, and
+        This holds for any sync level. The note that a daemon runs must reach the disk before any
+        update that a power cut may lose. Otherwise the next start would assume a clean stop, and
         continue as a source that has forgotten something (I5).
         """
         with disk_errors(self.path, "can't write"), self._synced(), self._transaction():
@@ -223,8 +224,8 @@ class Database:
     def sizes(self) -> tuple[int, int]:
         """Return the size of all used pages, and that of all free pages."""
         with disk_errors(self.path, "can't read"):
-            pages, free = (_first(self.db, f"PRAGMA {n}_count") for n in ("page", "freelist"))
-            size = _first(self.db, "PRAGMA page_size")
+            pages, free = (_scalar(self.db, f"PRAGMA {n}_count") for n in ("page", "freelist"))
+            size = _scalar(self.db, "PRAGMA page_size")
             return (pages - free) * size, free * size
 
     def vacuum(self) -> None:
@@ -237,9 +238,8 @@ class Database:
     def bounded(self, growth: int) -> Iterator[None]:
         """Let writes fail as on a full disk if the database grows by more than `growth` bytes."""
         with disk_errors(self.path, "can't write"):
-            pages = _first(self.db, "PRAGMA page_count") + growth // _first(
-                self.db, "PRAGMA page_size"
-            )
+            pages = _scalar(self.db, "PRAGMA page_count")
+            pages += growth // _scalar(self.db, "PRAGMA page_size")
             self.db.execute(f"PRAGMA max_page_count = {pages}")
             try:
                 yield
@@ -259,61 +259,55 @@ class Database:
         self.db.executemany("INSERT OR REPLACE INTO meta VALUES(?, ?, ?)", rows)
 
     def _write_model(self, batch: ModelBatch) -> None:
-        held = self._models.get(batch.name)
-        if held is None:
-            number = self._new_model(batch)
-            held = _StoredModel(number, batch.data_type, self._log_tables(number, batch.name), 0)
-        i = held.number
+        stored = self._models.get(batch.name)
+        if stored is None:
+            statement = "INSERT INTO models(name, type, rows, crc) VALUES(?, ?, 0, 0)"
+            number = self._insert(statement, (batch.name, batch.data_type))
+            stored = _StoredModel(number, batch.data_type, self._log_tables(number, batch.name), 0)
+        model_id = stored.number
         if batch.replace:
-            held.log.clear()
-            self.db.execute("DELETE FROM clocks WHERE model = ?", (i,))
-            self.db.execute("DELETE FROM floors WHERE model = ?", (i,))
-            held = held._replace(log=self._log_tables(i, batch.name))
+            stored.log.clear()
+            self.db.execute("DELETE FROM clocks WHERE model = ?", (model_id,))
+            self.db.execute("DELETE FROM floors WHERE model = ?", (model_id,))
+            stored = stored._replace(log=self._log_tables(model_id, batch.name))
         for source in batch.folded:
-            row = (i, self._source_ids.get(source))
+            row = (model_id, self._source_ids.get(source))
             self.db.execute("DELETE FROM clocks WHERE model = ? AND source = ?", row)
             self.db.execute("DELETE FROM floors WHERE model = ? AND source = ?", row)
-        came = list(batch.entries)
-        ids = self._number_sources(batch, came)
-        held.log.write(came, batch.freed, batch.start, batch.end, ids)
+        added = list(batch.entries)
+        ids = self._number_sources(batch, added)
+        stored.log.write(added, batch.freed, batch.start, batch.end, ids)
         for table, times in (("clocks", batch.times), ("floors", batch.floor)):
             if times:
                 self.db.executemany(
                     f"INSERT OR REPLACE INTO {table} VALUES(?, ?, ?, ?)",
-                    [(i, ids[s], time, time_crc(time, s, batch.name)) for s, time in times],
+                    [(model_id, ids[s], time, time_crc(time, s, batch.name)) for s, time in times],
                 )
-        if held.counted != UNCOUNTED:
-            self._count(batch.name, held, UNCOUNTED)
-            held = held._replace(counted=UNCOUNTED)
-        self._models[batch.name] = held
+        if stored.counted != UNCOUNTED:
+            self._count(batch.name, stored, UNCOUNTED)
+            stored = stored._replace(counted=UNCOUNTED)
+        self._models[batch.name] = stored
 
-    def _count(self, name: str, held: _StoredModel, count: int) -> None:
-        """Save the number of a model's rows.
-
-        Doing so with each write would cost a page each time.
-        """
-        crc = model_crc(held.number, name, held.data_type, count)
+    def _count(self, name: str, stored: _StoredModel, count: int) -> None:
+        """Save the number of a model's rows. Not done with each write, since it costs a page."""
+        crc = model_crc(stored.number, name, stored.data_type, count)
         statement = "UPDATE models SET rows = ?, crc = ? WHERE id = ?"
-        self.db.execute(statement, (count, crc, held.number))
+        self.db.execute(statement, (count, crc, stored.number))
 
-    def _number_sources(self, batch: ModelBatch, came: Sequence[Updates]) -> Mapping[Source, int]:
+    def _number_sources(self, batch: ModelBatch, added: Sequence[Updates]) -> Mapping[Source, int]:
         """Give a number to each new source in a batch. Returns the numbers of all sources."""
         ids = self._source_ids
-        of_clocks = [[source for source, _ in times] for times in (batch.times, batch.floor)]
-        for sources in (*(updates.sources for updates in came), *of_clocks):
+        clock_sources = [[source for source, _ in times] for times in (batch.times, batch.floor)]
+        for sources in (*(updates.sources for updates in added), *clock_sources):
             for source in dict.fromkeys(sources):  # not a set, so that the order is always the same
                 if source not in ids:
                     ids[source] = self._insert("INSERT INTO sources(source) VALUES(?)", (source,))
         return ids
 
-    def _new_model(self, batch: ModelBatch) -> int:
-        values = (batch.name, batch.data_type)
-        return self._insert("INSERT INTO models(name, type, rows, crc) VALUES(?, ?, 0, 0)", values)
-
     def _insert(self, statement: str, values: Sequence[object]) -> int:
-        i = self.db.execute(statement, values).lastrowid
-        assert i is not None
-        return i
+        row_id = self.db.execute(statement, values).lastrowid
+        assert row_id is not None
+        return row_id
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
@@ -340,8 +334,8 @@ class Database:
                 "SELECT id, name, type, rows FROM models"
             ).fetchall()
         }
-        for held in self._models.values():
-            held.log.reread()
+        for stored in self._models.values():
+            stored.log.reread()
 
     # --- files and checkpoints ---
 
@@ -391,9 +385,9 @@ class Database:
     def _count_all(self) -> None:
         """Save the numbers of all rows, so that the next start can detect a missing one."""
         with disk_errors(self.path, "can't write"), self._transaction():
-            for name, held in self._models.items():
-                if held.counted != held.log.count:
-                    self._count(name, held, held.log.count)
+            for name, stored in self._models.items():
+                if stored.counted != stored.log.count:
+                    self._count(name, stored, stored.log.count)
             self._note({COUNTED: ""})  # its own row counts, too
             self._note({COUNTED: self._counts()})
 
@@ -405,24 +399,24 @@ class Database:
             pass  # it is damaged, or the disk fails; either was reported
 
 
-class _Reader:
+class _LoadProgress:
     """Progress of a load."""
 
     def __init__(self, path: Path, progress: Progress) -> None:
         self.path = path
         self.progress = progress
-        self.bytes_all = 0
+        self.total_bytes = 0
         self._rows = 0
         self._bytes = 0
 
     def read(self, records: Sequence[bytes]) -> None:
         self._rows += len(records)
         self._bytes += sum(map(len, records)) + ROW_BYTES * len(records)
-        about = self._rows * max(self.bytes_all, self._bytes) // self._bytes
-        self.progress(self._rows, about)
+        total = self._rows * max(self.total_bytes, self._bytes) // self._bytes
+        self.progress(self._rows, total)
 
     @contextmanager
-    def sane(self) -> Iterator[None]:
+    def checking_rows(self) -> Iterator[None]:
         """Raise Damaged for values of a type that is never saved, and for a missing source."""
         try:
             yield
@@ -430,6 +424,6 @@ class _Reader:
             raise Damaged("can't read", self.path, "corrupt data in a row") from error
 
 
-def _first(db: sqlite3.Connection, statement: str) -> int:
+def _scalar(db: sqlite3.Connection, statement: str) -> int:
     value: int = db.execute(statement).fetchone()[0]
     return value

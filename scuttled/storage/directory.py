@@ -4,7 +4,7 @@
     lock        | pid, 10 wide | blank | state | newline |     held by flock while a daemon runs
     identity    node id, life and a checksum, as text; replaced as a whole
     peers       the addresses of `join --save`, a line each
-    reserve     allocated space for the log, so that a full disk takes deletions and a start
+    reserve     allocated space for the log, so that deletions and a start work on a full disk
 
 The bytes of the lock are written once and then only changed in place, which works on a full disk.
 Its state is `!` while a daemon sends updates that it could not save. A daemon that finds this mark
@@ -71,9 +71,9 @@ class Directory:
         self.free_bytes = 0  # free space at the last `measure`, without the reserve
         self.reserve_bytes = 0
         self._has_reserve = False
-        self._place, self._lock = _lock(path)
+        self._directory_fd, self._lock = _lock(path)
         try:
-            self.found = self.places()  # before anything is written
+            self.initial_places = self.places()  # before anything is written
             self.measure()
             with disk_errors(path / LOCK, "can't read"):
                 state = os.pread(self._lock, 1, _STATE_AT)
@@ -98,7 +98,7 @@ class Directory:
 
     def close(self) -> None:
         os.close(self._lock)
-        os.close(self._place)
+        os.close(self._directory_fd)
 
     # --- the mark ---
 
@@ -121,7 +121,7 @@ class Directory:
     def measure(self) -> None:
         """Update `free_bytes`, and the size that the reserve should have."""
         with disk_errors(self.path, "can't look at"):
-            volume = os.fstatvfs(self._place)
+            volume = os.fstatvfs(self._directory_fd)
         if not volume.f_blocks:  # the file system does not know
             self.free_bytes = sys.maxsize
             return
@@ -187,16 +187,16 @@ class Directory:
         The database contains the identity, too.
         """
         with suppress(ValueError):
-            node, life, check = (read_text(self.path / IDENTITY) or "").split()
+            node, life, checksum = (read_text(self.path / IDENTITY) or "").split()
             node_id = bytes.fromhex(node)
-            if _check(node, life) == check and len(node_id) == NODE_ID_BYTES:
+            if _checksum(node, life) == checksum and len(node_id) == NODE_ID_BYTES:
                 return Identity(NodeId(node_id), int(life))
         return None
 
     def write_identity(self, identity: Identity) -> None:
         node = identity.node_id.hex()
         life = str(identity.life)
-        self.replace(IDENTITY, f"{node} {life} {_check(node, life)}\n")
+        self.replace(IDENTITY, f"{node} {life} {_checksum(node, life)}\n")
 
     def replace(self, name: str, text: str) -> None:
         """Replace a file completely, or not at all if this raises StorageError.
@@ -217,14 +217,14 @@ class Directory:
 
         Returns the new path, or None if there was no database.
         """
-        when = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
+        timestamp = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
         path = self.path / FILE
         number = 1
-        aside = path.with_name(f"{FILE}.damaged-{when}")
+        aside = path.with_name(f"{FILE}.damaged-{timestamp}")
         while any(os.path.lexists(f"{aside}{suffix}") for suffix in COMPANIONS):
             number += 1
-            aside = path.with_name(f"{FILE}.damaged-{when}.{number}")
-        found = False
+            aside = path.with_name(f"{FILE}.damaged-{timestamp}.{number}")
+        renamed = False
         with disk_errors(path, "can't set aside"):
             # The database is first. Without its log it would be an older one, which the next start
             # would use if this process is killed here.
@@ -233,8 +233,8 @@ class Directory:
                     os.rename(f"{path}{suffix}", f"{aside}{suffix}")
                 except FileNotFoundError:
                     continue
-                found = True
-        return aside if found else None
+                renamed = True
+        return aside if renamed else None
 
 
 def read_peers(home: Path) -> list[str]:
@@ -245,7 +245,7 @@ def read_peers(home: Path) -> list[str]:
     return re.findall(r"^unix:.+|\S+", read_text(home / PEERS) or "", re.MULTILINE)
 
 
-def _check(node: str, life: str) -> str:
+def _checksum(node: str, life: str) -> str:
     return f"{crc32(f'{node} {life}'.encode()):08x}"
 
 
@@ -258,38 +258,37 @@ def _lock(directory: Path) -> tuple[int, int]:
     with ExitStack() as opened:
         try:
             directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-            place = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
-            opened.callback(os.close, place)
+            directory_fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+            opened.callback(os.close, directory_fd)
             with suppress(OSError):  # some file systems can't lock a directory
-                if not _is_free(place):
-                    raise _in_use(directory, _holder(place))
+                if not _try_lock(directory_fd):
+                    raise _in_use(directory, _lock_holder(directory_fd))
             lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             opened.callback(os.close, lock)
-            if not _is_free(lock):
+            if not _try_lock(lock):
                 raise _in_use(directory, os.pread(lock, _PID_WIDTH, 0).decode("ascii", "replace"))
         except OSError as error:
-            message = (
-                f"can't use the state directory {directory}: {_explain_error(directory, error)}"
-            )
+            reason = _explain_error(directory, error)
+            message = f"can't use the state directory {directory}: {reason}"
             hint = "use another one with --data DIR, or keep the state in memory with --memory"
             if error.errno == EROFS:  # for a service, ProtectSystem= makes it so
                 hint = f"in a systemd unit, add ReadWritePaths={directory}; otherwise {hint}"
             raise CantCreate(message, hint=hint) from error
         opened.pop_all()
-    return place, lock
+    return directory_fd, lock
 
 
 def foreign_files(directory: Path, uid: int) -> list[str]:
     """List the state files that do not belong to the user `uid`, such as `lock belongs to root`."""
-    found = []
+    foreign = []
     names = [*(f"{FILE}{suffix}" for suffix in COMPANIONS), IDENTITY, LOCK, KEY]
     with suppress(OSError):
         names += sorted(path.name for path in directory.glob(f"{JOURNAL}*"))
     for name in names:
         with suppress(OSError):
             if (owner := (directory / name).stat().st_uid) != uid:
-                found.append(f"{name} belongs to {user_name(owner)}")
-    return found
+                foreign.append(f"{name} belongs to {user_name(owner)}")
+    return foreign
 
 
 def restore_hint(directory: Path) -> str:
@@ -302,15 +301,17 @@ def restore_hint(directory: Path) -> str:
         owner = directory.stat().st_uid
     except OSError:
         return ""
-    odd = [f"it belongs to {user_name(owner)}"] if owner != uid else foreign_files(directory, uid)
-    if uid == 0 or not odd:
+    problems = [f"it belongs to {user_name(owner)}"]
+    if owner == uid:
+        problems = foreign_files(directory, uid)
+    if uid == 0 or not problems:
         return ""
     if owner not in (uid, 0):  # it may be in use, for example by a service
-        return f"{odd[0]}: sudo -u {user_name(owner)} scuttled serve"
-    return f"{', '.join(odd)}: sudo chown -R {user_name(uid)}: {quote(str(directory))}"
+        return f"{problems[0]}: sudo -u {user_name(owner)} scuttled serve"
+    return f"{', '.join(problems)}: sudo chown -R {user_name(uid)}: {quote(str(directory))}"
 
 
-def _is_free(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     """Lock a file. Returns False if another process has locked it."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -326,12 +327,12 @@ def _in_use(directory: Path, pid: str) -> CantCreate:
     )
 
 
-def _holder(place: int) -> str:
+def _lock_holder(directory_fd: int) -> str:
     """Return the id of the process that has locked a file, or "" if it is not known.
 
     Linux lists it in a row `1: FLOCK ADVISORY WRITE PID 08:01:INODE`.
     """
-    inode = f":{os.fstat(place).st_ino}"
+    inode = f":{os.fstat(directory_fd).st_ino}"
     rows = [line.split() for line in read_proc(Path("/proc/locks")).splitlines()]
     return next((row[4] for row in rows if row[1] == "FLOCK" and row[5].endswith(inode)), "")
 

@@ -31,9 +31,9 @@ _BUGS = (sqlite3.ProgrammingError, sqlite3.InterfaceError)
 class DiskError(StorageError):
     """What was attempted on a path of the state directory, and why it failed."""
 
-    def __init__(self, attempt: str, path: Path, why: str, hint: str = "") -> None:
-        super().__init__(f"{attempt} {path}: {why}", hint=hint)
-        self.fault = f"{path}: {why}"
+    def __init__(self, attempt: str, path: Path, reason: str, hint: str = "") -> None:
+        super().__init__(f"{attempt} {path}: {reason}", hint=hint)
+        self.fault = f"{path}: {reason}"
 
 
 class Damaged(DiskError):

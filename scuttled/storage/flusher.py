@@ -31,7 +31,7 @@ from scuttled.storage.storage import Damaged, Identity, Storage, another_life
 
 logger = logging.getLogger(__name__)
 
-PATIENCE_S = 0.002  # how long the event loop waits for the journal; once if the disk stands still
+JOURNAL_WAIT_S = 0.002  # how long the event loop waits for the journal; only once if the disk hangs
 JOURNAL_MAX = 256 << 20  # bytes; writes are rejected if the database stays locked for that long
 RETRY_S = (0.1, 1.0)  # pause after a failed write, doubled each time
 # Minimum time between two new databases: the same cause may damage the next one.
@@ -105,14 +105,14 @@ class Flusher:
         # The batch that the worker is writing to the journal, and when it began.
         self._batch: Batch | None = None
         self._began_s = 0.0
-        self._patience_s = 0.0
+        self._wait_s = 0.0
         # Number of the journal file for the next batch.
         self._file = storage.next_file
         # True after an error of the journal, until the database was written.
         self._journal_fails = False
         self._database_due = Wakeup()  # rung if the database has to be written at once
         self._disk_space = self._measure_space()  # what users may add
-        self._journal_bytes = storage.journal.bytes  # when that was measured
+        self._journal_bytes = storage.journal.bytes  # size of the journal at that measurement
         self._backoff = Backoff(*RETRY_S)
         self._replaced_at_s = -REPLACE_INTERVAL_S
         self.durability.storage.add(self._journal_due.ring)
@@ -142,19 +142,19 @@ class Flusher:
                 break
             self._began_s = self.environment.turn.clock()
             # After an fsync the worker rings: the event loop never waits for one.
-            self._patience_s = 0.0 if self.storage.sync == "full" else PATIENCE_S
+            self._wait_s = 0.0 if self.storage.sync == "full" else JOURNAL_WAIT_S
             journal = self.storage.journal
             self._worker.start(partial(journal.append, journal.encode(self._batch), self._file))
         return True
 
     def _journal_is_idle(self) -> bool:
-        """Return False while the journal is being written. Afterwards the node learns of it."""
+        """Return False while the journal is being written. Once it is, report that to the node."""
         batch = self._batch
         if batch is None:
             return True
         try:
-            if not self._worker.has_ended(self._patience_s):
-                self._patience_s = 0.0
+            if not self._worker.has_ended(self._wait_s):
+                self._wait_s = 0.0
                 return False
         except StorageError:  # the database is written instead, and reports the error if it fails
             self._batch = None
@@ -196,7 +196,7 @@ class Flusher:
         if batch is not None:
             self._begin_file()  # in the same step: the files before it are in the batch
         try:
-            room = await self.environment.run_blocking(self._write_in_thread, batch, self._file)
+            space = await self.environment.run_blocking(self._write_in_thread, batch, self._file)
         except StorageError as error:
             has_journal = not self._journal_fails and self.storage.journal.bytes < JOURNAL_MAX
             if isinstance(error, Damaged):
@@ -207,7 +207,7 @@ class Flusher:
                 await self._handle_failure(error)
             return
         self._journal_bytes = self.storage.journal.bytes
-        self._disk_space = room
+        self._disk_space = space
         self._note_space()
         self.durability.note_delay("")
         if batch is not None:
@@ -233,17 +233,17 @@ class Flusher:
 
     def _measure_space(self) -> int:
         try:
-            room = self.storage.measure_space()
+            space = self.storage.measure_space()
             if self.storage.wants_shrinking:
                 self.storage.shrink()
-                room = self.storage.measure_space()
+                space = self.storage.measure_space()
         except Damaged:
             raise
         except StorageError:
             return 0  # the next write reports it
-        return room
+        return space
 
-    def save_rest(self) -> None:
+    def save_remaining(self) -> None:
         """Save everything before the daemon ends. The StorageError counts what is not on disk."""
         try:
             if self._batch is not None:
@@ -256,7 +256,7 @@ class Flusher:
             if self.durability.relays_unsaved:
                 self.storage.unmark()
         except StorageError as error:
-            if self.durability.rows_unsaved:  # a clock alone may be older
+            if self.durability.rows_unsaved:  # a clock that is not saved is harmless
                 count = f"{self.durability.rows_unsaved:,} updates are not on disk"
                 raise StorageError(f"{error.message}: {count}", hint=error.hint) from error
         finally:
@@ -320,18 +320,18 @@ class Flusher:
 
     # --- a damaged database ---
 
-    async def _replace_database(self, found: Damaged) -> None:
+    async def _replace_database(self, damage: Damaged) -> None:
         """Replace the damaged database, and save everything to the new one."""
         author = self.node.author
         now = self.now()
         if now.mono_s - self._replaced_at_s < REPLACE_INTERVAL_S:
-            await self._handle_failure(found)
+            await self._handle_failure(damage)
             return
         life = another_life(author.life, self.rng.getrandbits)
         identity = Identity(author.node_id, life, author.hlc.last)
         try:
             await self.environment.run_blocking(
-                self.storage.replace_database, found, now.wall_ms, identity
+                self.storage.replace_database, damage, now.wall_ms, identity
             )
         except StorageError as error:
             await self._handle_failure(error)

@@ -71,7 +71,7 @@ class JournalContents(NamedTuple):
     frames: list[Frame]
     next_file: int
     next_frame: int
-    damage: str  # what is wrong with the last file before `next_file`; "" if all are whole
+    damage: str  # what is wrong with the last file before `next_file`; "" if all are intact
     good_bytes: int = 0  # how much of a damaged file counts
 
 
@@ -126,7 +126,7 @@ class Journal:
         """Append what `encode` has returned to the file with that number.
 
         After a StorageError nothing of it counts. If the file is open by then, it may end with a
-        part of it, so what comes next belongs into another one.
+        part of it, so what comes next has to go to another file.
         """
         count = 0
         try:
@@ -220,36 +220,35 @@ def _parse(content: bytes) -> tuple[bool, list[Frame]]:
 def read_journal(folder: Path, first: int) -> JournalContents:
     """Return all complete batches in the files from number `first` on. Raises StorageError.
 
-    Nothing counts behind damage. The caller has to record that updates may be lost, and then call
+    All after damage is ignored. The caller has to record that updates may be lost, and then call
     `cut_off_damage`.
     """
     frames: list[Frame] = []
     files = [file for file in _files(folder) if file >= first]
     number = -1  # of the next frame; the first one may have any
-    for at, file in enumerate(files, first):
-        path = journal_path(folder, at)
-        good = 0
-        if file == at:
+    for expected, file in enumerate(files, first):
+        path = journal_path(folder, expected)
+        good_bytes = 0
+        if file == expected:
             with disk_errors(path, "can't read"):
                 data = path.read_bytes()
-            number, good, is_whole = _read(data, number, frames)
-            if is_whole:
+            number, good_bytes, is_intact = _read_batches(data, number, frames)
+            if is_intact:
                 continue
-        return JournalContents(
-            frames, at + 1, max(number, 0), f"{path} is damaged or missing", good
-        )
+        damage = f"{path} is damaged or missing"
+        return JournalContents(frames, expected + 1, max(number, 0), damage, good_bytes)
     return JournalContents(frames, first + len(files), max(number, 0), "")
 
 
-def cut_off_damage(folder: Path, found: JournalContents) -> None:
-    """Keep only what `found` holds, so that new files can follow. Raises StorageError.
+def cut_off_damage(folder: Path, contents: JournalContents) -> None:
+    """Keep only what `contents` holds, so that new files can follow. Raises StorageError.
 
     The rest stays in `journal.N.damaged` for a person to look at. Until the last step, the next
     start finds the damage again.
     """
-    if not found.damage:
+    if not contents.damage:
         return
-    damaged = found.next_file - 1
+    damaged = contents.next_file - 1
     path = journal_path(folder, damaged)
     with disk_errors(path, "can't repair"):
         for later in _files(folder):
@@ -258,41 +257,42 @@ def cut_off_damage(folder: Path, found: JournalContents) -> None:
         with suppress(OSError):  # it is missing, or the disk is full
             shutil.copyfile(path, f"{path}.damaged")
         with path.open("ab") as file:
-            file.truncate(found.good_bytes)
+            file.truncate(contents.good_bytes)
 
 
-def _read(data: bytes, number: int, frames: list[Frame]) -> tuple[int, int, bool]:
+def _read_batches(data: bytes, number: int, frames: list[Frame]) -> tuple[int, int, bool]:
     """Add the complete batches of one file to `frames`.
 
     Return the number of the next frame, where the last batch ends, and False if damage follows.
     """
     batch: list[Frame] = []
     count = 0  # frames in it
-    good = at = 0
-    while len(data) - at >= HEAD_BYTES:
-        size, found, check = _HEAD.unpack_from(data, at)
-        is_head = _CHECK.unpack_from(data, at + _HEAD.size)[0] == crc32(data[at : at + _HEAD.size])
-        if not is_head or number not in (-1, (found - count) % NUMBERS):
-            return number, good, False
-        at += HEAD_BYTES
-        content = data[at : at + size]
+    good_bytes = offset = 0
+    while len(data) - offset >= HEAD_BYTES:
+        size, frame_number, checksum = _HEAD.unpack_from(data, offset)
+        (head_checksum,) = _CHECK.unpack_from(data, offset + _HEAD.size)
+        is_valid_head = head_checksum == crc32(data[offset : offset + _HEAD.size])
+        if not is_valid_head or number not in (-1, (frame_number - count) % NUMBERS):
+            return number, good_bytes, False
+        offset += HEAD_BYTES
+        content = data[offset : offset + size]
         if len(content) < size:
             break
-        if crc32(content) != check:
-            return number, good, False
-        at += size
+        if crc32(content) != checksum:
+            return number, good_bytes, False
+        offset += size
         more, part = _parse(content)
         batch += part
         count += 1
         if number == -1:
-            number = found
+            number = frame_number
         if not more:
             frames += batch
             number = (number + count) % NUMBERS
-            good = at
+            good_bytes = offset
             count = 0
             batch.clear()
-    return number, good, True
+    return number, good_bytes, True
 
 
 def with_frames(saved: SavedModel, frames: Sequence[Frame]) -> SavedModel:
@@ -300,13 +300,14 @@ def with_frames(saved: SavedModel, frames: Sequence[Frame]) -> SavedModel:
     if not frames:
         return saved
     in_database = end = saved.positions[-1] + 1 if saved.positions else 0
-    same = {source: source for source in saved.clock}  # the updates of a source share one object
+    # The updates of a source share one object.
+    interned = {source: source for source in saved.clock}
     marks = saved.marks
     for frame in frames:
         for positions, sources, records in frame.updates:
             new = bisect_left(positions, end)  # the first ones may be in the database, too
             saved.positions.extend(positions[new:])
-            saved.sources.extend(same.setdefault(source, source) for source in sources[new:])
+            saved.sources.extend(interned.setdefault(source, source) for source in sources[new:])
             saved.records.extend(records[new:])
             end = max(end, positions[-1] + 1)
         for source, time in frame.times:

@@ -35,7 +35,7 @@ from scuttled.storage.schema import PLACE_BITS, block_crc, seed
 
 # With fewer updates, each has a row: otherwise memory and disk would be full of small blocks.
 BLOCK_MIN = 64
-# Size of the records; so much is read and written when a block is thinned.
+# Size of the records in a block. It bounds what is read and written when a block is thinned.
 BLOCK_BYTES_MAX = 256 << 10
 
 
@@ -55,11 +55,11 @@ def pack(updates: Updates) -> bytes:
     positions, sources, records = updates
     first = positions[0]
     is_dense = positions[-1] - first == len(positions) - 1
-    is_alone = sources.count(sources[0]) == len(sources)
+    has_one_source = sources.count(sources[0]) == len(sources)
     packed: bytes = msgpack.packb(
         (
             None if is_dense else [position - first for position in positions],
-            sources[0] if is_alone else list(sources),
+            sources[0] if has_one_source else list(sources),
             list(records),
         )
     )
@@ -69,11 +69,11 @@ def pack(updates: Updates) -> bytes:
 def unpack(packed: bytes, first: int) -> Updates:
     """Return the updates of a block whose checksum is correct. `first` is its first position."""
     offsets, sources, records = msgpack.unpackb(packed)
-    return Updates(
-        range(first, first + len(records)) if offsets is None else [first + at for at in offsets],
-        [Source(sources)] * len(records) if isinstance(sources, bytes) else sources,
-        records,
-    )
+    count = len(records)
+    positions = range(first, first + count) if offsets is None else [first + n for n in offsets]
+    if isinstance(sources, bytes):
+        sources = [Source(sources)] * count
+    return Updates(positions, sources, records)
 
 
 class Block(NamedTuple):
@@ -118,8 +118,8 @@ class _Seeds(dict[int, int]):
         self._model = model
 
     def __missing__(self, number: int) -> int:
-        found = self[number] = seed(self._sources[number], self._model)
-        return found
+        value = self[number] = seed(self._sources[number], self._model)
+        return value
 
 
 class LogTables:
@@ -143,22 +143,22 @@ class LogTables:
         """Read all updates into `saved`. Raises Damaged."""
         seeds = _Seeds(sources.numbered, self._name)
         self._blocks.clear()
-        at = 0
+        start = 0
         for row in self._db.execute(
             "SELECT place, last, size, updates, crc FROM blocks WHERE place BETWEEN ? AND ? "
             "ORDER BY place",
             self._places(0),
         ):
             first = row[0] - self._base
-            self._load_rows(saved, sources.numbered, seeds, read, at, first)
-            updates = self._live(*row)
+            self._load_rows(saved, sources.numbered, seeds, read, start, first)
+            updates = self._live_updates(*row)
             saved.positions.extend(updates.positions)
             saved.sources.extend(map(sources.same.__getitem__, updates.sources))
             saved.records.extend(updates.records)
             read(updates.records)
             self._blocks[first] = Block(row[1], row[2], len(updates.records))
-            at = row[1] + 1
-        self._load_rows(saved, sources.numbered, seeds, read, at, 1 << PLACE_BITS)
+            start = row[1] + 1
+        self._load_rows(saved, sources.numbered, seeds, read, start, 1 << PLACE_BITS)
         self.count = len(saved.positions)
 
     def _load_rows(
@@ -176,24 +176,23 @@ class LogTables:
             "ORDER BY place",
             (self._base, self._base + start, self._base + stop - 1),
         )
-        while some := rows.fetchmany(LOAD_ROWS):
-            bad = sum([crc32(record, seeds[s] ^ at) != crc for at, s, record, crc in some])
+        while chunk := rows.fetchmany(LOAD_ROWS):
+            bad = sum([crc32(record, seeds[s] ^ at) != crc for at, s, record, crc in chunk])
             check_intact(not bad, self._path, f"{bad} rows of model {self._name}")
-            records = [record for _, _, record, _ in some]
-            saved.positions.extend([at for at, _, _, _ in some])
-            saved.sources.extend([sources[s] for _, s, _, _ in some])
+            records = [record for _, _, record, _ in chunk]
+            saved.positions.extend([position for position, _, _, _ in chunk])
+            saved.sources.extend([sources[s] for _, s, _, _ in chunk])
             saved.records.extend(records)
             read(records)
 
-    def _live(self, place: int, last: int, size: int, packed: bytes, crc: int) -> Updates:
+    def _live_updates(self, place: int, last: int, size: int, packed: bytes, crc: int) -> Updates:
         """Return the updates that a block still holds. Raises Damaged."""
         first = place - self._base
         what = f"a block of {size} rows of model {self._name}"
         check_intact(block_crc(packed, first, self._name) == crc, self._path, what)
         updates = unpack(packed, first)
-        check_intact(
-            (updates.positions[-1], len(updates.records)) == (last, size), self._path, what
-        )
+        is_complete = (updates.positions[-1], len(updates.records)) == (last, size)
+        check_intact(is_complete, self._path, what)
         holes = {
             hole - self._base
             for (hole,) in self._db.execute(
@@ -222,7 +221,7 @@ class LogTables:
 
     def write(
         self,
-        came: Iterable[Updates],
+        added: Iterable[Updates],
         freed: Sequence[int],
         start: int,
         end: int,
@@ -234,7 +233,7 @@ class LogTables:
             self._delete_from(start)
             self.reread()
         self._free(freed, ids)
-        for updates in came:
+        for updates in added:
             self._add(updates, ids)
             self.count += len(updates.records)
         self._end = end
@@ -253,17 +252,17 @@ class LogTables:
             self._db.execute(statement, self._places(start))
 
     def _add(self, updates: Updates, ids: Mapping[Source, int]) -> None:
-        for some in split_by_size(updates):
-            if len(some.records) >= BLOCK_MIN:
-                self._add_block(some)
+        for part in split_by_size(updates):
+            if len(part.records) >= BLOCK_MIN:
+                self._add_block(part)
             else:
-                self._add_rows(some, ids)
+                self._add_rows(part, ids)
 
     def _add_rows(self, updates: Updates, ids: Mapping[Source, int]) -> None:
         seeds = {source: seed(source, self._name) for source in set(updates.sources)}
         rows = [
-            (self._base + at, ids[source], record, crc32(record, seeds[source] ^ at))
-            for at, source, record in zip(*updates, strict=True)
+            (self._base + position, ids[source], record, crc32(record, seeds[source] ^ position))
+            for position, source, record in zip(*updates, strict=True)
         ]
         self._execute_all(INSERTS, rows)
 
@@ -282,9 +281,9 @@ class LogTables:
         in_blocks: dict[int, list[int]] = {}
         rows = []
         for position in sorted(freed):  # as in the file, so that each page is searched once
-            at = bisect_right(firsts, position) - 1
-            if at >= 0 and position <= self._blocks[firsts[at]].last:
-                in_blocks.setdefault(firsts[at], []).append(position)
+            index = bisect_right(firsts, position) - 1
+            if index >= 0 and position <= self._blocks[firsts[index]].last:
+                in_blocks.setdefault(firsts[index], []).append(position)
             else:
                 rows.append((self._base + position,))
         self._free_in_blocks(in_blocks, ids)
@@ -296,27 +295,26 @@ class LogTables:
         for first, positions in freed.items():
             block = self._blocks[first]
             if self._is_repeated:  # some may be deleted already
-                there = set(self._read(first).positions)
-                positions = [position for position in positions if position in there]
+                present = set(self._read_block(first).positions)
+                positions = [position for position in positions if position in present]
             self.count -= len(positions)
             block = block._replace(live=block.live - len(positions))
             if block.live and (block.live * 2 > block.size or thinned == THINNED_MAX):
                 self._execute_all(HOLES, [(self._base + position,) for position in positions])
                 self._blocks[first] = block
                 continue
-            rest = _without(set(positions), self._read(first)) if block.live else None
+            remaining = _without(set(positions), self._read_block(first)) if block.live else None
             self._delete_block(first, block.last)
-            if rest is not None:
-                self._add(rest, ids)
+            if remaining is not None:
+                self._add(remaining, ids)
                 thinned += 1
 
-    def _read(self, first: int) -> Updates:
-        """Return the updates that a block still holds. Raises Damaged."""
+    def _read_block(self, first: int) -> Updates:
         row = self._db.execute(
             "SELECT place, last, size, updates, crc FROM blocks WHERE place = ?",
             (self._base + first,),
         ).fetchone()
-        return self._live(*row)
+        return self._live_updates(*row)
 
     def _delete_block(self, first: int, last: int) -> None:
         place = self._base + first
@@ -332,12 +330,12 @@ class LogTables:
         Returns how many rows were changed.
         """
         count = 0
-        left = len(rows)
+        remaining = len(rows)
         for size, statement in chunks.items():
-            while left >= size:
-                values = [*chain.from_iterable(rows[-left:][:size])]
+            while remaining >= size:
+                values = [*chain.from_iterable(rows[-remaining:][:size])]
                 count += self._db.execute(statement, values).rowcount
-                left -= size
+                remaining -= size
         return count
 
 

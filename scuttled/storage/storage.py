@@ -6,7 +6,7 @@
     errors      how errors of SQLite are classified
 
 One thread appends to the journal, another one writes the database, and the event loop waits for
-neither. So a disk that stands still delays writers only. A transaction contains everything that has
+neither. So a disk that hangs delays only the writers. A transaction contains everything that has
 changed since the last one, as of a single moment. Afterwards the journal up to that moment is
 deleted. A start loads the database, and then what the journal adds to it.
 
@@ -39,7 +39,6 @@ from scuttled.storage.errors import Full, Locked
 from scuttled.storage.journal import (
     Frame,
     Journal,
-    JournalContents,
     cut_off_damage,
     read_journal,
     set_journal_aside,
@@ -48,8 +47,8 @@ from scuttled.storage.journal import (
 
 CHECKPOINT_BYTES = 16 << 20  # size of the write-ahead log that triggers a checkpoint
 COPIES = 3.5  # space that an update needs: in the journal, in the log, in the database, for indexes
-PAGED = 1.5  # that in the database
-SPARE_RESERVES = 64  # free space, in reserves, from which on the disk counts as far from full
+DATABASE_COPIES = 1.5  # the same, in the database alone
+SPARE_RESERVES = 64  # free space, in reserves, above which the disk counts as far from full
 RANDOM_LIFE = 1 << 31  # random lives start here; smaller ones were counted up from 1
 _LIFE_BITS = 30  # leaves 2**30 numbers to count up from the largest random life
 
@@ -74,7 +73,7 @@ class StartResult(NamedTuple):
 
     identity: Identity
     warnings: list[str]
-    was: NodeId | None = None  # the previous id, if the state now belongs to another node
+    previous_id: NodeId | None = None  # set if the state now belongs to another node
 
 
 class Storage:
@@ -91,7 +90,7 @@ class Storage:
         self._life = 0
         self._boot = ""
         self._machine_marks: Sequence[str] = ()
-        self._runs = False
+        self._is_running = False
         self._meta: Meta = {}
         self._is_unsigned = False
         self.wants_shrinking = False  # the disk is nearly full, and most of the database is free
@@ -99,12 +98,14 @@ class Storage:
         try:
             try:
                 self._meta = self._open().meta()
-            except Damaged as found:
-                self.set_aside(found, now_ms)
+            except Damaged as error:
+                self.set_aside(error, now_ms)
             if self._db is not None and self._db.is_new:
                 set_journal_aside(directory)  # it belongs to a database that is gone
             # The frames that the journal adds to the database. `load` returns both.
-            self._journal_contents = self._read_journal()
+            first = self._meta.get(_JOURNAL, 0)
+            assert isinstance(first, int)
+            self._journal_contents = read_journal(self.directory.path, first)
             self.next_file = self._journal_contents.next_file  # number for the next journal file
             self.journal = Journal(
                 directory, self._journal_contents.next_frame, sync=sync == "full"
@@ -113,11 +114,6 @@ class Storage:
             self._abandon()
             self.directory.close()
             raise
-
-    def _read_journal(self) -> JournalContents:
-        first = self._meta.get(_JOURNAL, 0)
-        assert isinstance(first, int)
-        return read_journal(self.directory.path, first)
 
     @property
     def _database(self) -> Database:
@@ -132,17 +128,17 @@ class Storage:
 
     # --- damage ---
 
-    def set_aside(self, found: Damaged, now_ms: int) -> None:
+    def set_aside(self, damage: Damaged, now_ms: int) -> None:
         """Rename the damaged database, and create an empty one."""
         aside = self.directory.set_aside(now_ms)
         set_journal_aside(self.directory.path)
         self._abandon()
         self._meta = {}
-        self.damage = found.message + (f": it was set aside as {aside}" if aside else "")
+        self.damage = damage.message + (f": it was set aside as {aside}" if aside else "")
         self._open()
 
-    def replace_database(self, found: Damaged, now_ms: int, identity: Identity) -> None:
-        """Do the same for a running daemon, which continues as `identity` and saves its state.
+    def replace_database(self, damage: Damaged, now_ms: int, identity: Identity) -> None:
+        """Replace the database of a running daemon, which continues as `identity` and saves again.
 
         After an error there is no database, so that nothing is saved until this has succeeded. What
         the old one had would be missing in the new one.
@@ -150,7 +146,7 @@ class Storage:
         if self._db is None:  # the last attempt has set it aside
             self._open()
         else:
-            self.set_aside(found, now_ms)
+            self.set_aside(damage, now_ms)
         try:
             self.adopt(identity)
             self._note_run()
@@ -172,15 +168,15 @@ class Storage:
         if the daemon ended between two writes. The one with the key of this node, `node_id`, then
         wins, else the one with the later life.
         """
-        beside = self.directory.read_identity()
+        in_file = self.directory.read_identity()
         saved = self._saved_identity()
-        if beside is None or saved is None:
-            return saved or beside
-        if beside.node_id != saved.node_id == node_id:
+        if in_file is None or saved is None:
+            return saved or in_file
+        if in_file.node_id != saved.node_id == node_id:
             return saved
-        if saved.node_id != beside.node_id == node_id:
-            return Identity(beside.node_id, beside.life, saved.last)
-        later = max(saved, beside, key=lambda identity: identity.life)
+        if saved.node_id != in_file.node_id == node_id:
+            return Identity(in_file.node_id, in_file.life, saved.last)
+        later = max(saved, in_file, key=lambda identity: identity.life)
         return Identity(later.node_id, later.life, saved.last)
 
     def _saved_identity(self) -> Identity | None:
@@ -189,9 +185,8 @@ class Storage:
             return None
         assert isinstance(life, int)
         assert isinstance(last, int)
-        return Identity(
-            NodeId(node_id), life, max([last, *(f.hlc for f in self._journal_contents.frames)])
-        )
+        last = max([last, *(frame.hlc for frame in self._journal_contents.frames)])
+        return Identity(NodeId(node_id), life, last)
 
     def adopt(self, identity: Identity) -> None:
         """Save that the state now belongs to that node."""
@@ -219,27 +214,27 @@ class Storage:
         self._boot = boot
         self._machine_marks = marks
         known = self.identity(node_id)
-        was = None
+        previous_id = None
         warnings: list[str] = []
         if known is not None:
             if signs:
                 self._check_signed(known, node_id)
             if node_id is not None and known.node_id != node_id:
-                was = known.node_id
+                previous_id = known.node_id
                 known = Identity(node_id, 1, known.last)
                 warnings.append(
-                    f"the key of node {was.hex()} is new or has changed: continuing as "
+                    f"the key of node {previous_id.hex()} is new or has changed: continuing as "
                     f"{node_id.hex()}"
                 )
         self._is_unsigned = not signs
         if known is None:
             known = Identity(node_id or NodeId(randbits(64).to_bytes(8, "big")), 1)
             life = another_life(0, randbits) if self.damage else 1
-        elif was is not None:
+        elif previous_id is not None:
             life = known.life
         else:
-            life, more = self._next_life(known, boot, randbits)
-            warnings += more
+            life, life_warnings = self._next_life(known, boot, randbits)
+            warnings += life_warnings
         identity = Identity(known.node_id, life, known.last, before=known.life)
         try:
             self.adopt(identity)
@@ -250,10 +245,10 @@ class Storage:
             self.mark()
             self._meta["node_id"] = identity.node_id
             self._life = 0
-            self._runs = True
+            self._is_running = True
         # The new life is on disk, or the mark: no later start continues as one that lost updates.
         cut_off_damage(self.directory.path, self._journal_contents)
-        return StartResult(identity, warnings, was)
+        return StartResult(identity, warnings, previous_id)
 
     def _check_signed(self, known: Identity, node_id: NodeId | None) -> None:
         """Raise ConfigError if other nodes would reject updates that this state contains."""
@@ -288,13 +283,14 @@ class Storage:
             why = f"the last writes of this node may be lost, since {self._journal_contents.damage}"
         else:
             return known.life, []
-        asks = "fetching its earlier updates from peers"
-        return life, [f"{why}: continuing as life {life}, and {asks}"]
+        action = "fetching its earlier updates from peers"
+        return life, [f"{why}: continuing as life {life}, and {action}"]
 
     @property
     def was_copied(self) -> bool:
         """True if the files are not the ones that the last daemon used."""
-        return self._meta.get("places", self.directory.found) != self.directory.found
+        places = self.directory.initial_places
+        return self._meta.get("places", places) != places
 
     @property
     def may_be_cloned(self) -> bool:
@@ -326,13 +322,13 @@ class Storage:
         device = f"{self._boot} {self.directory.device}"
         run[_UNSIGNED] = int(self._is_unsigned)
         self._note({**run, "machine": " ".join(self._machine_marks), "device": device})
-        self._runs = True
+        self._is_running = True
 
     def _note(self, meta: Meta) -> None:
         self._save_with_space(partial(self._database.note, meta))
         self._meta.update(meta)
 
-    def load(self, progress: Progress = lambda rows, about: None) -> Iterator[SavedModel]:
+    def load(self, progress: Progress = lambda rows, total: None) -> Iterator[SavedModel]:
         """Yield every saved model. Raises Damaged, possibly after some; then call `set_aside`."""
         frames: dict[str, list[Frame]] = {}
         for frame in self._journal_contents.frames:
@@ -420,7 +416,7 @@ class Storage:
         self.directory.unmark()
         self._note_run()
 
-    # --- keeping ---
+    # --- maintenance ---
 
     def check_files(self) -> None:
         """Raise Damaged if the database file was removed or replaced."""
@@ -436,18 +432,20 @@ class Storage:
         directory = self.directory
         directory.measure()
         free = directory.free_bytes
-        least = directory.reserve_bytes
+        reserve = directory.reserve_bytes
         self.wants_shrinking = False
         if self.has_spare_space:
             return int(free / COPIES)
         if not directory.reserve():
             return 0
         used, spare = self._database.sizes()
-        self.wants_shrinking = spare > free and used * COPIES < free + least
-        if free + spare < least:
+        self.wants_shrinking = spare > free and used * COPIES < free + reserve
+        if free + spare < reserve:
             return 0
         # Either the database grows, or the free pages are enough and the log uses the reserve.
-        return int(max(free / COPIES, min(spare / PAGED, (free + least) / (COPIES - 1))))
+        return int(
+            max(free / COPIES, min(spare / DATABASE_COPIES, (free + reserve) / (COPIES - 1)))
+        )
 
     def shrink(self) -> None:
         """Return the free pages of the database to the disk. Must not run during a write."""
@@ -486,7 +484,7 @@ class Storage:
         """
         try:
             if self._db is not None:
-                meta: Meta = {"run": ""} if self._runs and not self.marked else {}
+                meta: Meta = {"run": ""} if self._is_running and not self.marked else {}
                 if last:
                     meta["hlc"] = last
                 self.directory.release()

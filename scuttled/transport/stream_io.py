@@ -35,8 +35,8 @@ class StreamReader:
         self._stream = stream
         tls = getattr(stream, "transport_stream", None)
         self._tls = tls if isinstance(tls, TlsTransport) else None
-        below = stream if self._tls is None else self._tls.stream
-        self._socket = below.socket if isinstance(below, trio.SocketStream) else None
+        transport = stream if self._tls is None else self._tls.stream
+        self._socket = transport.socket if isinstance(transport, trio.SocketStream) else None
 
     async def receive(self) -> bytes:
         """Return the next bytes, or none at the end.
@@ -78,7 +78,7 @@ class Outlet(Protocol):
 class PromptStream(Protocol):
     """A stream of a simulation that can send without waiting, like a socket."""
 
-    def takes_some(self) -> bool: ...
+    def can_send(self) -> bool: ...
 
     def send_some(self, data: bytes) -> int:
         """Send what the stream takes without waiting, and return how many bytes that was."""
@@ -87,7 +87,7 @@ class PromptStream(Protocol):
 class StreamWriter:
     """The sending side of a stream, for its one writer.
 
-    Code that can't wait (see `InlineBatch`) calls `takes_some`, and then `send_now` if that is
+    Code that can't wait (see `InlineBatch`) calls `can_send`, and then `send_now` if that is
     True. What a socket does not take then is sent before anything else.
     """
 
@@ -98,11 +98,11 @@ class StreamWriter:
         self._tls: TlsTransport | None = None  # the stream below TLS
         self._send_some: Callable[[bytes], int] | None = None  # sends without waiting
         self._poll = select.poll()
-        below = transport_of(stream)
-        if isinstance(below, trio.SocketStream):
-            self._fd = below.socket.fileno()
+        transport = transport_of(stream)
+        if isinstance(transport, trio.SocketStream):
+            self._fd = transport.socket.fileno()
             self._poll.register(self._fd, select.POLLOUT)
-            if below is stream:
+            if transport is stream:
                 self._send_some = partial(_write_some, self._fd)
             elif isinstance(tls := getattr(stream, "transport_stream", None), TlsTransport):
                 self._tls = tls
@@ -110,12 +110,12 @@ class StreamWriter:
         elif isinstance(stream, PromptStream):
             self._send_some = stream.send_some
 
-    def takes_some(self) -> bool:
+    def can_send(self) -> bool:
         """Return whether `send_now` may be called."""
         if self._unsent or self._send_some is None:
             return False
         if self._fd < 0:
-            return isinstance(self._stream, PromptStream) and self._stream.takes_some()
+            return isinstance(self._stream, PromptStream) and self._stream.can_send()
         return self._tls is None or self._tls.can_encrypt()
 
     def send_now(self, data: bytes) -> bool:
@@ -189,7 +189,7 @@ def send_at_once(link: Link, outlet: StreamWriter, now: Callable[[], Instant]) -
     Returns True if that was possible. The writer task then need not run. A link that has more to
     send wakes it again.
     """
-    if link.ended is not None or not outlet.takes_some():
+    if link.ended is not None or not outlet.can_send():
         return False
     data = link.draw(now())
     return not data or outlet.send_now(data)
@@ -204,9 +204,9 @@ async def keep_sending(
     when there may be something to send.
     """
     while link.ended is None or not link.ended.by_peer:
-        is_over = link.ended is not None  # it may end while this waits, with a last message
+        has_ended = link.ended is not None  # it may end while this waits, with a last message
         if not await send_drawn(link.draw, outlet, now):
-            if is_over:
+            if has_ended:
                 return
             if wakeup.is_rung:  # it has more to search: other tasks run between two parts
                 await trio.lowlevel.checkpoint()

@@ -6,7 +6,7 @@ NAMED = [
     ("storage/flusher.py", "self._replaced_at_s = now.mono_s", "pass"),
     ("storage/flusher.py", "relays_unsaved and self.durability.is_saved():", "relays_unsaved:"),
     ("storage/flusher.py", "self.storage.unmark()", "pass"),
-    ("storage/database.py", "held.log.reread()", "pass"),
+    ("storage/database.py", "stored.log.reread()", "pass"),
     ("storage/database.py", "self._in_doubt = True\n        self.db.ex", "self.db.ex"),
     ("replica/storage_cursor.py", "return self.freed.copy()", "return self.freed"),
     ("protocol/session.py", "if message.round == self._their_round:", "if True:"),
@@ -27,8 +27,8 @@ EQUAL = {
     # A marked run is never taken for a clean one: see unit/storage/test_identity.
     (
         "storage/storage.py",
-        'meta: Meta = {"run": ""} if self._runs and not self.marked else {}',
-        'meta: Meta = {"run": ""} if self._runs else {}',
+        'meta: Meta = {"run": ""} if self._is_running and not self.marked else {}',
+        'meta: Meta = {"run": ""} if self._is_running else {}',
     ),
     # After an error the connection is closed, which undoes the transaction.
     ("storage/schema.py", "if db.in_transaction:", "if False:"),
@@ -37,8 +37,8 @@ EQUAL = {
     # Without anything new, the number is far below the maximum.
     (
         "replica/sources.py",
-        "check_sources(len(one) + new if new else 0, model)",
-        "check_sources(len(one) + new if new else 1, model)",
+        "check_sources(len(clock) + new if new else 0, model)",
+        "check_sources(len(clock) + new if new else 1, model)",
     ),
     # A search through the whole log only takes time.
     (
@@ -64,8 +64,8 @@ EQUAL = {
     ),
     (
         "replica/arrival_log.py",
-        "if len(named) > STAMPS_MAX:",
-        "if (len(named) >= STAMPS_MAX):",
+        "if len(sources) > STAMPS_MAX:",
+        "if (len(sources) >= STAMPS_MAX):",
     ),
     (
         "whole_file.py",

@@ -27,7 +27,7 @@ def test_a_daemon_that_ends_with_a_full_disk_names_what_is_lost(daemon, monkeypa
 
 
 def test_a_daemon_whose_database_is_locked_stops_without_an_error(fleet, monkeypatch):
-    monkeypatch.setattr("scuttled.storage.database.PATIENCE_MS", 1)
+    monkeypatch.setattr("scuttled.storage.database.BUSY_TIMEOUT_MS", 1)
     daemon = fleet.daemon("a")
     with closing(sqlite3.connect(daemon.data / "scuttled.db", isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")

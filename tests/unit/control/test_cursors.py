@@ -33,7 +33,7 @@ class Reader:
         """Watch a node from the current position."""
         self.on = Watch(
             node, "", [], snapshot=False, after=self.position.cursor, clock=self.position.clock,
-            durable=True, patient_until_s=5.0,
+            durable=True, resume_deadline_s=5.0,
         )  # fmt: skip
 
     def read(self, now=NOW, rows_max=1 << 30):

@@ -28,8 +28,8 @@ def clock(times, floor=None, members=1, size=0):
 def resets(one, two):
     """Which of two resets, as both ends see it."""
     seen, mirrored = resetting_end(one, two), resetting_end(two, one)
-    assert (seen, mirrored) in [(None, None), ("i", "peer"), ("peer", "i")]
-    return {None: None, "i": "one", "peer": "two"}[seen]
+    assert (seen, mirrored) in [(None, None), ("us", "peer"), ("peer", "us")]
+    return {None: None, "us": "one", "peer": "two"}[seen]
 
 
 # Two clocks, each with the floor below which its node has forgotten deletions.
@@ -127,5 +127,5 @@ def test_channels_with_certificates_may_reach_one_node_only_if_these_have_one_ke
         Channel(encrypted=True, certificate=PeerCertificate(digest, key))
         for digest, key in ((b"1", b"key"), (b"2", b"key"), (b"3", b"other key"))
     )
-    assert first.may_be(renewed)
-    assert not first.may_be(other)
+    assert first.has_same_key(renewed)
+    assert not first.has_same_key(other)

@@ -343,7 +343,7 @@ def test_sources_that_were_folded_one_after_the_other_are_not_missing():
     for number in (8, 9, 8):
         one.commit([(source(number), 5)])
         assert one.fold({source(number): 5})
-    assert not a.lacks_some()
+    assert not a.lacks_updates()
     assert len(a.confirmed) == len(a.theirs) == 0
     assert b.synced
 

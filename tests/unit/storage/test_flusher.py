@@ -197,10 +197,10 @@ async def test_the_mark_is_removed_at_the_end_if_all_could_be_saved(tmp_path, mo
         assert node.durability.relays_unsaved
     if works:
         monkeypatch.undo()
-        flusher.save_rest()
+        flusher.save_remaining()
     else:
         with pytest.raises(StorageError, match="1 updates are not on disk"):
-            flusher.save_rest()
+            flusher.save_remaining()
     flusher.storage.close()
     storage = opened(tmp_path)
     assert (storage.begin("boot", RNG.getrandbits).identity.life == before) is works

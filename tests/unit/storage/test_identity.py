@@ -67,7 +67,7 @@ def test_of_two_identities_the_one_of_this_nodes_key_counts(tmp_path):
         storage.directory.write_identity(other)
         storage.close()
         after = run(tmp_path / key.hex(), node_id=key)
-        assert (after.identity.node_id, after.was) == (key, None)
+        assert (after.identity.node_id, after.previous_id) == (key, None)
         assert (after.identity.life == 1, after.warnings == []) == (not is_older, not is_older)
     assert after.identity.life >= RANDOM_LIFE, "what it wrote in life 9 may be gone"
     assert "the database is older than the current id" in after.warnings[0]

@@ -102,7 +102,7 @@ async def test_listening_everywhere_uses_one_port_of_both_families():
     try:
         for host in ("[::1]", "127.0.0.1"):
             async with await dial(f"{host}:{port}", insecure=True) as stream:
-                assert ends_of(stream).there == f"{host}:{port}"
+                assert ends_of(stream).remote == f"{host}:{port}"
     finally:
         for listener in listeners:
             await listener.aclose()

@@ -224,7 +224,7 @@ async def test_data_sent_with_and_without_waiting_arrives_in_order(by_tls):
         nonlocal at_once
         writer = StreamWriter(ends["here"])
         for part in parts:
-            if writer.takes_some():
+            if writer.can_send():
                 at_once += 1
                 if not writer.send_now(part):
                     await writer.flush()
