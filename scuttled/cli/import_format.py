@@ -424,7 +424,7 @@ class ImportFile:
                 self._fail('invalid "updates" or "clock"')
             return Section(model, 0, data_type, updates)
         state = fields.get("state")
-        if not is_restorable(data_type, state):
+        if "state" not in fields or not is_restorable(data_type, state):
             self._fail(f'model of "type" {data_type!r} without a valid "state"')
         if fields.get("exact"):
             state = plain_state(data_type, state)

@@ -130,6 +130,7 @@ def test_an_invalid_line_of_a_model_is_rejected():
         '{"key":"k","value":"v"}': "line 2: a key before the line of its model",
         '{"model":"_members","type":"map"}': "with a valid name",
         '{"model":"m","type":"set"}': f'line 2: model of "type" \'set\' {without} "state"',
+        '{"model":"m","type":"value"}': f"model of \"type\" 'value' {without}",
         '{"model":"m","type":"doc","state":{"r":1}}': f"model of \"type\" 'doc' {without}",
         '{"model":"m","type":"events","state":[{}]}': f"model of \"type\" 'events' {without}",
         '{"model":"m","type":"ufo","updates":1}': 'line 2: invalid "updates" or "clock"',
