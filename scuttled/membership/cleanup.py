@@ -329,9 +329,9 @@ class Cleanup:
             progress.search_s = -inf
             return {}
         if now.mono_s >= progress.search_s:
-            is_dead = self._members.is_dead
+            has_ended = self._members.has_ended
             saved = model.durable_clock.items()
-            dead = {s: time for s, time in saved if s != FOLDS and is_dead(s, time, now.wall_ms)}
+            dead = {s: time for s, time in saved if s != FOLDS and has_ended(s, time, now.wall_ms)}
             held = model.log.sources() if dead else set()
             foldable = [(source, time) for source, time in dead.items() if source not in held]
             is_enough = len(foldable) >= max(1, fold_at // 2)

@@ -337,7 +337,7 @@ class Membership:
             if member.node_id != self.author.node_id and self.counts(member, wall_ms):
                 yield member
 
-    def is_dead(self, source: Source, time: int, wall_ms: int) -> bool:
+    def has_ended(self, source: Source, time: int, wall_ms: int) -> bool:
         """Return whether a source writes no more, as far as this node knows.
 
         `time` is the timestamp of its last write.
@@ -491,7 +491,7 @@ class Membership:
             source: time
             for source, time in self.model.clock.items()
             if wall_ms - time // TICKS_PER_MS >= STALE_AFTER_MS
-            and self.is_dead(source, time, wall_ms)
+            and self.has_ended(source, time, wall_ms)
         }
         if len(self.names) > NAMES_MAX:
             self.names = {node_id: member.name for node_id, member in self.known.items()}

@@ -1,8 +1,15 @@
 """The table of data types.
 
-To add one, write a module NAME.py here with a class `Name`. Add `name` to DATA_TYPES
-(client/rows.py), a sample write to OPERATIONS (simulation/workload.py), which most tests of data
-types use, a section to docs/data-types.md, and `Name` to scuttled/__init__.py, for programs.
+To add one, write a module NAME.py here with a class `Name`, and add it to:
+
+    client/rows.py            DATA_TYPES
+    simulation/workload.py    OPERATIONS: a sample write, which most tests of data types use.
+                              Simulated clusters use only DRAWN_TYPES
+    scuttled/__init__.py      the imports and `_MODULES`, for programs
+    docs/data-types.md        the table and a section; `Name` to the list in docs/library.md
+
+Export and import need no change: they copy its updates. For a state that people can read, see
+cli/import_models.py.
 
 In a slot the latest write wins. If writes must be combined, give each source its own slot, as
 `counter` does. A payload comes from a peer and may be anything. Check it as `counter` does, or one

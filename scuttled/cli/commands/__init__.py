@@ -1,1 +1,4 @@
-"""The commands: one module each, which defines `command` and is listed in `cli/cli`."""
+"""The commands: functions marked `@command`, which SECTIONS in `cli/declaration` lists.
+
+Related commands share a module.
+"""
