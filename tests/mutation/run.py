@@ -128,14 +128,14 @@ def changed(file, source):
 
 
 def with_probes(file, lines):
-    """The tree of a file, with reached((file, line)) before the statement of each of the lines."""
+    """The tree of a file, with a call of the probe before the statement of each line."""
     tree = ast.parse((SOURCE / file).read_bytes())
     probes = defaultdict(list)
     for line in lines:
         for node in ast.walk(tree):
             if isinstance(node, ast.stmt) and node.lineno <= line <= node.end_lineno:
                 innermost = node
-        probes[innermost] += ast.parse(f"reached(({file!r}, {line}))").body
+        probes[innermost] += ast.parse(f"_mutation_probe(({file!r}, {line}))").body
     for node in ast.walk(tree):
         for body in vars(node).values():
             if isinstance(body, list):
@@ -189,7 +189,7 @@ class Tests:
 
         def measure(numbers):
             hits = set()
-            builtins.reached = hits.add
+            builtins._mutation_probe = hits.add
             for function, code in codes:
                 function.__code__ = code
             for number in numbers:
