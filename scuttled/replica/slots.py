@@ -538,8 +538,8 @@ class Slots(Scuttlebutt):
             # The same as `slot_of`, which as a call would take as long as the rest of the loop.
             slot = record[SLOT_AT : SLOT_AT + (record[LENGTH_AT] << 8 | record[LENGTH_AT + 1])]
             slots = parts[crc32(slot) % PARTS]
-            earlier = slots.get(slot)
-            if earlier is not None:
+            earlier = slots.setdefault(slot, position)
+            if earlier != position:
                 # The older one is still in the database, the newer one in the journal. They are
                 # equal if an expired slot was moved to the end of the log.
                 old = self.log.entry(earlier)
@@ -548,7 +548,7 @@ class Slots(Scuttlebutt):
                     self.bytes -= len(record)
                     continue
                 self._free(slot, earlier, old.record)
-            slots[slot] = position
+                slots[slot] = position
             if DELETED < record[KIND_AT] < OWN:
                 continue
             expires = record[KIND_AT] & EXPIRES
