@@ -35,6 +35,8 @@ def _parse_exact(digits: str) -> float | Digits:
 _decode = json.JSONDecoder(parse_constant=_reject_number, parse_float=_parse_finite).decode
 _decode_at = json.JSONDecoder(parse_constant=_reject_number, parse_float=_parse_exact).raw_decode
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+# With `default`, a value that is not JSON differs from all JSON instead of raising.
+_encode_sorted = json.JSONEncoder(sort_keys=True, default=repr).encode
 
 
 def read_json(text: bytes | str) -> Any:
@@ -74,3 +76,11 @@ def dump_json(value: object) -> str:
     except UnicodeEncodeError:
         return json.dumps(value, separators=(",", ":"))
     return text
+
+
+def is_same_json(first: object, second: object) -> bool:
+    """Return True if both are the same JSON value, whatever the order of names in objects.
+
+    For `==` alone, 1 is also 1.0 and true.
+    """
+    return first == second and _encode_sorted(first) == _encode_sorted(second)

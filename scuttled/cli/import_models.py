@@ -13,12 +13,12 @@ daemon that has the type knows what they mean. Such a daemon merges them.
      "clock":{"0a1b.1":7353964380160001}}
 """
 
-import json
 from collections.abc import Iterator
 from typing import Any
 
 from scuttled.cli.formatting import from_base64
 from scuttled.client.json_form import parse_json, value_fields
+from scuttled.strict_json import is_same_json
 
 TIME_MAX = 2**63 - 1
 WITH_STATE = ("value", "log", "events", "set", "counter", "doc", "sequence")
@@ -125,8 +125,7 @@ def is_same(data_type: str, first: Any, second: Any) -> bool:
     """
     if data_type == "events":
         first, second = ([[e["name"], e["payload"]] for e in state] for state in (first, second))
-    # Compared as text, since 1 == True in Python.
-    return json.dumps(first, sort_keys=True) == json.dumps(second, sort_keys=True)
+    return is_same_json(first, second)
 
 
 # --- other types ---

@@ -15,6 +15,7 @@ from scuttled.models.indexed import Groups
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, plain_value
 from scuttled.replica.change import DELETED, SLOT_BYTES_MAX, Slot
+from scuttled.strict_json import is_same_json
 
 _SEPARATOR = b"\0"
 
@@ -131,9 +132,8 @@ class Doc(Groups):
     def find(self, field: str, value: Any) -> list[str]:
         """Return the rows in which a field has this value (npm crdt: Set)."""
         _encode_name(field, "field")
-        return [
-            row for row, fields in self.to_json().items() if _json_equal(fields.get(field), value)
-        ]
+        stored = {row: fields.get(field) for row, fields in self.to_json().items()}
+        return [row for row in stored if value is not None and is_same_json(stored[row], value)]
 
     @reading
     def sort(self, field: str) -> list[str]:
@@ -149,9 +149,3 @@ class Doc(Groups):
     def size(self) -> int:
         """Return the number of rows."""
         return len(self.groups())
-
-
-def _json_equal(stored: Any, value: Any) -> bool:
-    """Return True if both are equal JSON values of the same type: 1 is neither 1.0 nor true."""
-    same_type = type(stored) is type(value) or (isinstance(stored, str) and isinstance(value, str))
-    return stored is not None and same_type and stored == value

@@ -3,7 +3,6 @@
 A slot is a key. A value is text, bytes or JSON, and is kept as the exact bytes that `get` returns.
 """
 
-import json
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
 from typing import Any
 
@@ -13,6 +12,7 @@ from scuttled.models.payload import pack, plain_value
 from scuttled.replica.change import DELETED, SLOT_BYTES_MAX, Slot, make_change
 from scuttled.replica.slots import OPTION_MS_MAX, Slots
 from scuttled.replica.update import Update
+from scuttled.strict_json import is_same_json
 
 KEY_BYTES_MAX = SLOT_BYTES_MAX
 TTL_MS_MAX = OPTION_MS_MAX
@@ -31,13 +31,6 @@ def key_slot(key: object) -> bytes:
     if slot[0] == 0:
         raise DataError(f"key {key!r:.80} begins with NUL, which is reserved")
     return slot
-
-
-def _is_unchanged(old: Any, new: Any) -> bool:
-    """Return True if both are the same JSON value. For `==` alone, 1 is also 1.0 and true."""
-    # `default` makes a value that is not JSON count as changed, so that `pack` rejects it.
-    encode = json.JSONEncoder(sort_keys=True, default=repr).encode
-    return old == new and encode(old) == encode(new)
 
 
 class _Branch(dict[str, Any]):
@@ -233,7 +226,7 @@ class Map(Slots, MutableMapping[str, Any]):
         changed = {
             key: value
             for key, value in wanted.items()
-            if key not in current or not _is_unchanged(current[key], value)
+            if key not in current or not is_same_json(current[key], value)
         }
         packed = {key: pack(value) for key, value in changed.items()}
         removed = [key for key in current if key not in wanted]

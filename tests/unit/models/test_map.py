@@ -4,6 +4,7 @@ import pytest
 from support.scenes import WALL, a_map, put, values
 
 from scuttled.errors import DataError, UsageError
+from scuttled.models.doc import Doc
 from scuttled.models.map import TTL_MS_MAX
 from scuttled.models.operations import call
 from scuttled.models.payload import VALUE_BYTES_MAX, check_value, plain_value
@@ -142,3 +143,12 @@ def test_planting_replaces_a_value_that_only_python_takes_for_equal(old, new):
     assert model.plant("app", {"debug": new}) == 1
     assert repr(model["app/debug"]) == repr(new)
     assert model.plant("app", {"debug": new}) == 0
+
+
+@pytest.mark.parametrize(("one", "other"), [(1, True), ([1], [True]), ({"n": 1}, {"n": 1.0})])
+def test_find_tells_apart_values_that_only_python_takes_for_equal(one, other):
+    model = Doc()
+    model.put("one", {"x": one})
+    model.put("other", {"x": other})
+    model.put("neither", {"y": one})
+    assert [model.find("x", value) for value in (one, other, None)] == [["one"], ["other"], []]
