@@ -162,12 +162,11 @@ class Conversation:
         Raises DataError, without adding anything, if the request is too large or the protocol
         cannot express a field.
         """
-        if self._owners:
-            dropped = self._dropped()
-            for other in dropped:  # all of them first, since `cancel` calls this method
-                del self._owners[other]
-            for other in dropped:
-                self.cancel(other)
+        dropped = self._dropped()
+        for other in dropped:  # all of them first, since `cancel` calls this method
+            del self._owners[other]
+        for other in dropped:
+            self.cancel(other)
         number = self._last_number + 1
         if timeout_s is None or op not in _WRITES:
             message = {"id": number, "op": op, **fields}

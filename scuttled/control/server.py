@@ -550,10 +550,7 @@ class Connection:
 
     def _has_news(self, now: Instant) -> bool:
         """True if a stream may have rows."""
-        for stream in self._streams.values():
-            if stream.has_news(now):
-                return True
-        return False
+        return any(stream.has_news(now) for stream in self._streams.values())
 
     def _next_data(self, now: Instant) -> bytes:
         """Return what is sent next: all answers, or else the next parts of streams.

@@ -23,7 +23,7 @@ that moment covers.
 import json
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from operator import eq, methodcaller
 from typing import Any, NamedTuple
@@ -336,7 +336,7 @@ class Watch(Stream):
         else:
             self._leading_rows.append(live_row(self._cursor()))
 
-    def _models(self) -> Sequence[Scuttlebutt]:
+    def _models(self) -> Iterable[Scuttlebutt]:
         """Return the models that this watch reads and that exist."""
         if not self._model_name:
             return self.node.user_models()

@@ -10,7 +10,7 @@ Each subject has its own component of the node, and callers use that component d
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 from typing import TypeVar
 
@@ -90,7 +90,6 @@ class Node(Host[Link]):
         self.settings = settings
         self.max_skew_ms = settings.max_skew_ms
         self.models: dict[str, Scuttlebutt] = {}
-        self._user_models: list[Scuttlebutt] = []  # those that are not system models
         self.links: dict[NodeId, Link] = {}  # those that are up, one for each peer
         self.flow_control: FlowControl = FlowControl()
         self.notices = Notices()
@@ -199,8 +198,6 @@ class Node(Host[Link]):
 
     def _add(self, model: Model) -> Model:
         self.models[model.name] = model
-        if not model.is_system:
-            self._user_models.append(model)
         self.durability.adopt(model)
         return model
 
@@ -253,9 +250,8 @@ class Node(Host[Link]):
             self.create(name, data_type)
         return self.models[name]
 
-    def user_models(self) -> Sequence[Scuttlebutt]:
-        """Return all models except system models. Watches call this for every update."""
-        return self._user_models
+    def user_models(self) -> Iterator[Scuttlebutt]:
+        return (model for model in self.models.values() if not model.is_system)
 
     def _slot_models(self) -> Iterator[Slots]:
         return (model for model in self.models.values() if isinstance(model, Slots))
