@@ -238,7 +238,7 @@ class Targets:
         # If it is busy, its link is to another node, which has taken the member's address.
         if peer is None or peer.is_busy:
             peer = Peer("", node_id=node_id, chosen=node_id)
-        # Make room by dropping the idle peers that were chosen longest ago.
+        # Drop the idle peers that were chosen longest ago, to stay within the limit.
         for other_id, other in list(self._chosen.items()):
             if len(self._chosen) < CHOSEN_MAX:
                 break

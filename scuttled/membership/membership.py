@@ -132,7 +132,7 @@ STALE_AFTER_MS = 3_600_000
 LIFE_MAX = 2**32 - 1
 # A machine that has not slept for this long no longer counts as one that sleeps.
 SLEEP_MEMORY_MS = 30 * 86_400_000
-NAMES_MAX = 10_000  # remembered names of nodes, most of which are no longer members
+NAMES_MAX = 10_000  # remembered names of nodes, mostly of former members
 NAME_CHARS_MAX = 255  # of a name, an address or a version
 
 

@@ -163,7 +163,7 @@ def differences(old: list[str], new: list[str]) -> list[_Difference]:
         old_index, new_index, chain = chain
         anchors.append((old_index, new_index))
 
-    # What lies between two anchors differs, except for equal lines at its ends.
+    # The lines between two anchors differ, except for equal ones at either end.
     changes = []
     start = new_start = 0
     for end, new_end in reversed(anchors):

@@ -239,7 +239,7 @@ class _ModelRepair:
         """
         model = self.model
         state = self._new_state
-        # If the clock has no room for the source of the new life, start with an empty one.
+        # If the clock has too many sources to add the new life, start with an empty one.
         self.unclaimed |= bool(self.own) and not model.has_room
         times = {source: min(time, cap) for source, time in model.clock.items()}
         if not self.unclaimed:

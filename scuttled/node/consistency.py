@@ -232,7 +232,7 @@ class Repair:
     def __init__(self, links: Mapping[NodeId, Link], models: Collection[str]) -> None:
         self._links = links
         self._models = models
-        # By peer and model: the session that was told to send everything, and its round then.
+        # By peer and model: the session that was asked to send everything, and its round then.
         self._begun: dict[tuple[NodeId, str], tuple[Session, int]] = {}
 
     def advance(self) -> bool:

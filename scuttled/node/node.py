@@ -569,7 +569,7 @@ class Node(Host[Link]):
         return model
 
     def cluster_size(self, model: Scuttlebutt) -> int:
-        """Return the number of members that cover the floor of the model.
+        """Return the number of members whose clocks cover `model.floor`.
 
         They were counted when the floor last rose. When two clusters meet, each node soon knows all
         members of both, so the current number would include some that are below the floor.

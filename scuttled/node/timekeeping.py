@@ -11,9 +11,9 @@ future is taken back (clock_repair.py) only if
 * of the clocks that were measured since the last jump, including this node's own, more agree with
   it than differ from it. At least one other clock has to agree, so a node alone waits. A peer on
   the same machine does not count, unless the whole cluster is there;
-* a peer that agrees has no future of its own. If all that agree have one, too, all clocks may be
-  behind for a while (a site that comes back from a power cut). Then the node waits longer, so that
-  they can be set.
+* a peer that agrees holds no updates from the future. If all that agree hold some, all clocks may
+  be behind for a while (a site that comes back from a power cut). Then the node waits longer, so
+  that they can be set.
 
 The time is an argument: this module reads no clock.
 """

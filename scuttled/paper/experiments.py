@@ -91,7 +91,7 @@ class Copies:
 # --- the schedule of writes and gossip, which is the same for every order of sending ---
 #
 # Each node gossips with a random peer once a second, at its own fixed offset. Its writes are a
-# Poisson process, and each picks one of its own keys at random. (The paper gives mean rates;
+# Poisson process, and each picks one of its keys at random. (The paper gives mean rates;
 # Poisson is our assumption.)
 
 NODES = 128

@@ -203,7 +203,7 @@ class Link(LinkState):
         self._known_as: NodeId | None = None
         # The invitation's secret with which the peer asks to join, or b"".
         self._peer_secret = b""
-        # What an invitation requires before the handshake goes on: see `Gate.handle_invitation`.
+        # Steps of an invitation that the handshake waits for: see `Gate.handle_invitation`.
         self._admission: Iterator[Future[None]] | None = None
         # The change that has to be on disk first, and the HELLO that waits for it.
         self.awaits: Future[None] | None = None

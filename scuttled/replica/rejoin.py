@@ -100,7 +100,7 @@ def rejoin(
         report.life = author.life
     unclaimed = model.unclaimed
     discarded = model.become(snapshot)
-    has_room = model.has_room  # the peer's state may have no room for a new life's source
+    has_room = model.has_room  # the peer's state may have too many sources for a new life
     changes = []
     for entry in sorted(local_only, key=lambda entry: (entry.record[:STAMP_BYTES], entry.source)):
         slot = parse(*entry)

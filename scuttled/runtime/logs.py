@@ -304,7 +304,7 @@ class LogFormatter(logging.Formatter):
             }
             return json.dumps(fields | ({"traceback": "\n".join(traceback)} if traceback else {}))
         lines = ["\t".join(map(one_line, message.split("\t"))), *traceback]  # tabs are harmless
-        if self._log_format == "journal":  # journald reads each line as a message of its own
+        if self._log_format == "journal":  # journald reads each line as a separate message
             priority = _PRIORITIES.get(record.levelno, 7)
             return "\n".join(f"<{priority}>{line}" for line in lines)
         clock = datetime.fromtimestamp(record.created).strftime("%H:%M:%S")

@@ -53,7 +53,7 @@ EXPELLED = "expelled"  # was expelled by this node
 _EXPIRES_AT = 1 + KEY_BYTES + SECRET_BYTES
 _ADDRESSES_AT = _EXPIRES_AT + 5
 
-# What may surround a piece of a pasted line: quotes, or the "> " of a reply.
+# Characters that may surround a piece of a pasted line: quotes, or the "> " of a reply.
 _PUNCTUATION = re.compile(r"^[^A-Za-z0-9_-]+|[^A-Za-z0-9_-]+$")
 
 

@@ -125,7 +125,7 @@ class ImportRun:
     parts: dict[str, ModelImport] = field(default_factory=dict)  # by their names in the file, or ""
     # The parts to import. They are known only after the whole file was read.
     _targets: list[ModelImport] = field(default_factory=list)
-    # What an error at this point means for the keys; "" once they are written.
+    # The outcome to report if an error occurs now; "" once they are written.
     _outcome: str = _NOTHING_IMPORTED
     _staged_count: int = 0  # number of requests that the daemon holds until the last one
     # An older daemon cannot stage requests, so they are collected here. None for a current one.

@@ -263,7 +263,7 @@ def test_writing_never_blocks_and_lines_stay_whole(ends):
     output = UnblockedOutput(stream)
     for _ in range(20_000):
         output.write(LINE)
-    assert output.take_dropped() == 0, "while there is no room to report it"
+    assert output.take_dropped() == 0, "while the output is full"
     lines = read(reader)
     output.flush()  # the rest of the last one
     lines += read(reader)
@@ -312,7 +312,7 @@ def test_a_line_for_a_full_disk_is_written_once_there_is_room(tmp_path):
         stream.seek(4096)  # behind the block that it has
         output.write(LINE)
         output.write(LINE)
-        assert output.take_dropped() == 0, "while there is no room to report it"
+        assert output.take_dropped() == 0, "while the output is full"
         filler.unlink()
         assert output.take_dropped() == 1
         assert (tmp_path / "log").read_text().endswith(f"\0{LINE}")
