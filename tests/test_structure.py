@@ -46,7 +46,7 @@ AWAITING = {
 
 # The only places that import a package of others: modules, or whole packages.
 HOMES = {
-    "msgpack": {"protocol.codec", "client.protocol", "storage.log_tables", "storage.journal"},
+    "msgpack": {"protocol.codec", "client.protocol", "storage.model_tables", "storage.journal"},
     "platformdirs": {"config.config"},
     "tomllib": {"config.file"},
     "subprocess": {"runtime.children"},

@@ -82,6 +82,7 @@ class ModelBatch(NamedTuple):
     marks: Marks | None = None  # of the log; None if those on disk are still right
     # The rest is for the database only.
     start: int = 0  # the position in the log at which this batch begins
+    live: int = 0  # the number of entries that the database holds with this batch
     freed: Sequence[int] = ()  # positions that became holes, whose rows are deleted
     floor: Sequence[tuple[Source, int]] = ()  # the entries of the floor that rose
     floor_revision: int = 0
@@ -120,6 +121,13 @@ class SavedModel:
     floor: dict[Source, int] = field(default_factory=dict)
     marks: Marks = field(default_factory=Marks)
     in_database: int | None = None  # the database has the entries below it; None: all
+    _shared: dict[Source, Source] = field(default_factory=dict, compare=False, repr=False)
+
+    def extend(self, updates: Updates) -> None:
+        """Append updates. Those of a source then share one object, which saves memory."""
+        self.positions.extend(updates.positions)
+        self.sources.extend(map(self._shared.setdefault, updates.sources, updates.sources))
+        self.records.extend(updates.records)
 
 
 # --- what has to be saved ------------------------------------------------------------------------
@@ -174,6 +182,7 @@ def database_part(model: Scuttlebutt) -> ModelBatch:
     storage = model.log.storage
     return _new_since(model, storage.in_database)._replace(
         start=storage.in_database.end,
+        live=model.log.live,
         freed=storage.take(model.log.end),
         floor=list(model.floor.since(storage.floor_revision)),
         floor_revision=model.floor.revision,

@@ -6,44 +6,31 @@ are added at the end of a model's part of the B-tree.
 
 import os
 import sqlite3
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from operator import lt
 from pathlib import Path
-from typing import NamedTuple
 
-from scuttled.replica.checkpoint import Batch, ModelBatch, SavedModel, Updates
+from scuttled.replica.checkpoint import Batch, SavedModel
 from scuttled.replica.storage_cursor import Marks
 from scuttled.replica.update import Source
-from scuttled.storage.errors import Damaged, check_intact, disk_errors
-from scuttled.storage.log_tables import KnownSources, LogTables
-from scuttled.storage.schema import meta_crc, migrate, model_crc, time_crc
+from scuttled.storage.errors import Damaged, check_intact, corrupt_rows, disk_errors
+from scuttled.storage.model_tables import ModelTables
+from scuttled.storage.schema import meta_crc, migrate, model_crc
 
 CACHE_KIB = 2048
 # A start deletes sources that no model contains any more, if there are at least this many.
 UNUSED_MIN = 1000
 BUSY_TIMEOUT_MS = 5000  # how long to wait for other programs that have locked the database
-ROW_BYTES = 22  # approximate size of a row of entries without its record
 PAGES_MAX = 1_073_741_823  # SQLite's own limit
 
 # Key in meta: how many rows the small tables had at a clean stop, or "" while a daemon runs.
 COUNTED = "counted"
 MARKS = "log "  # key in meta, followed by the name of a model: the marks of its log
-# Number of rows of a model that is being written to. A clean stop saves the real number.
-UNCOUNTED = -1
+UNCOUNTED = -1  # in place of the number of a model's updates, while an earlier version ran
 
 Meta = dict[str, object]
-# Called with the rows read so far, and their approximate total.
+# Called with the rows read so far, and their total.
 Progress = Callable[[int, int], None]
-
-
-class _StoredModel(NamedTuple):
-    """What is known about a model on disk."""
-
-    number: int
-    data_type: str
-    log: LogTables
-    counted: int  # number of its rows, according to the database
 
 
 class Database:
@@ -53,15 +40,10 @@ class Database:
         self.path = path
         # A transaction has to be on disk, since the journal files that it covers are deleted next.
         self._level = "off" if sync == "off" else "full"
-        self._source_ids: dict[Source, int] = {}
-        self._models: dict[str, _StoredModel] = {}
         self._files = (str(path), f"{os.path.realpath(path)}-wal")  # beside the target of a link
         # Size of the write-ahead log, and of both files, when they were last measured.
         self.wal_bytes = 0
         self.bytes = 0
-        # True after a transaction has failed. What is kept in memory about the tables is then read
-        # again. A failed COMMIT may have succeeded all the same.
-        self._in_doubt = False
         with disk_errors(path, "can't open"):
             self._open()
 
@@ -131,65 +113,34 @@ class Database:
 
     def load(self, progress: Progress) -> Iterator[SavedModel]:
         """Yield every saved model. Raises Damaged, possibly after some of them."""
-        reader = _LoadProgress(self.path, progress)
-        with disk_errors(self.path, "can't read"), reader.checking_rows():
-            db = self.db
-            reader.total_bytes = _scalar(db, "PRAGMA page_count") * _scalar(db, "PRAGMA page_size")
-            rows = db.execute("SELECT id, source FROM sources")
-            sources = {number: Source(source) for number, source in rows}
-            self._source_ids = {source: number for number, source in sources.items()}
-            known = KnownSources(sources)
-            self._models.clear()
-            unused = set(self._source_ids)
-            for row in db.execute("SELECT id, name, type, rows, crc FROM models").fetchall():
-                number, name, data_type, count, crc = row
-                is_intact = model_crc(number, name, data_type, count) == crc
+        db = self.db
+        done = 0
+
+        def count(rows: int) -> None:
+            nonlocal done
+            done += rows
+            progress(done, max(done, total))
+
+        with disk_errors(self.path, "can't read"), corrupt_rows(self.path):
+            sources: dict[int, Source] = dict(db.execute("SELECT id, source FROM sources"))
+            unused = set(sources.values())
+            models = db.execute("SELECT id, name, type, rows, crc FROM models").fetchall()
+            total = sum(rows for _, _, _, rows, _ in models)
+            for number, name, data_type, rows, crc in models:
+                is_intact = model_crc(number, name, data_type, rows) == crc
                 check_intact(is_intact, self.path, "the list of models")
-                stored = _StoredModel(number, data_type, self._log_tables(number, name), count)
-                saved = self._load_model(reader, stored, name, known)
-                self._models[name] = stored
-                for used in (saved.sources, saved.clock, saved.floor):
-                    unused.difference_update(used)
+                # A database of an older version has no marks.
+                row = db.execute("SELECT value FROM meta WHERE key = ?", (MARKS + name,)).fetchone()
+                marks = Marks(*map(int, row[0].split())) if row else Marks()
+                saved = SavedModel(name, data_type, [], [], [], {}, marks=marks)
+                ModelTables(db, self.path, number, name).load(saved, sources, count)
+                is_complete = rows in (UNCOUNTED, len(saved.positions))
+                check_intact(is_complete, self.path, f"the {rows} rows of model {name}")
+                unused.difference_update(saved.sources, saved.clock, saved.floor)
                 yield saved
-            self._delete_unused_sources(unused)
-
-    def _log_tables(self, number: int, name: str) -> LogTables:
-        return LogTables(self.db, self.path, number, name)
-
-    def _delete_unused_sources(self, unused: set[Source]) -> None:
-        """Delete sources that no model contains any more, if there are many of them.
-
-        If the disk does not accept that, they stay.
-        """
-        if len(unused) < UNUSED_MIN:
-            return
-        numbers = [(self._source_ids[source],) for source in unused]
-        with suppress(sqlite3.Error), self._transaction():
-            self.db.executemany("DELETE FROM sources WHERE id = ?", numbers)
-            self._source_ids = {s: i for s, i in self._source_ids.items() if s not in unused}
-
-    def _load_model(
-        self, reader: "_LoadProgress", stored: _StoredModel, name: str, sources: KnownSources
-    ) -> SavedModel:
-        saved = SavedModel(name, stored.data_type, [], [], [], {}, marks=self._load_marks(name))
-        stored.log.load(saved, sources, reader.read)
-        is_complete = stored.counted in (UNCOUNTED, len(saved.positions))
-        in_order = all(map(lt, saved.positions, saved.positions[1:]))
-        what = f"the {stored.counted} rows of model {name}"
-        check_intact(is_complete and in_order, self.path, what)
-        for table, times in (("clocks", saved.clock), ("floors", saved.floor)):
-            statement = f"SELECT source, time, crc FROM {table} WHERE model = ?"  # noqa: S608 - ours
-            for s, time, crc in self.db.execute(statement, (stored.number,)):
-                source = sources.numbered[s]
-                is_intact = time_crc(time, source, name) == crc
-                check_intact(is_intact, self.path, f"the {table} of {name}")
-                times[source] = time
-        return saved
-
-    def _load_marks(self, name: str) -> Marks:
-        """Return the marks of a model's log. A database of an older version has none."""
-        row = self.db.execute("SELECT value FROM meta WHERE key = ?", (MARKS + name,)).fetchone()
-        return Marks(*map(int, row[0].split())) if row else Marks()
+        if len(unused) >= UNUSED_MIN:
+            with suppress(sqlite3.Error), self._transaction():  # if the disk fails, they stay
+                db.executemany("DELETE FROM sources WHERE source = ?", [(s,) for s in unused])
 
     # --- saving ---
 
@@ -201,15 +152,19 @@ class Database:
         """
         with disk_errors(self.path, "can't write"), self._transaction():
             for model in batch.models:
-                self._write_model(model)
+                (number,) = self.db.execute(
+                    "SELECT coalesce((SELECT id FROM models WHERE name = ?), "
+                    "(SELECT max(id) + 1 FROM models), 1)",
+                    (model.name,),
+                ).fetchone()
+                row = (number, model.name, model.data_type, model.live)
+                statement = "INSERT OR REPLACE INTO models VALUES(?, ?, ?, ?, ?)"
+                self.db.execute(statement, (*row, model_crc(*row)))
+                ModelTables(self.db, self.path, number, model.name).write(model)
                 if model.marks is not None:
                     self._note({MARKS + model.name: " ".join(map(str, model.marks))})
             self._note(meta)
-        try:
-            self.check_files()
-        except BaseException:
-            self._in_doubt = True  # the transaction is complete, but the caller writes it again
-            raise
+        self.check_files()
 
     def note(self, meta: Meta) -> None:
         """Save `meta` so that it is durable when this returns, with everything written before.
@@ -258,62 +213,8 @@ class Database:
         rows = [(key, value, meta_crc(key, value)) for key, value in meta.items()]
         self.db.executemany("INSERT OR REPLACE INTO meta VALUES(?, ?, ?)", rows)
 
-    def _write_model(self, batch: ModelBatch) -> None:
-        stored = self._models.get(batch.name)
-        if stored is None:
-            statement = "INSERT INTO models(name, type, rows, crc) VALUES(?, ?, 0, 0)"
-            number = self._insert(statement, (batch.name, batch.data_type))
-            stored = _StoredModel(number, batch.data_type, self._log_tables(number, batch.name), 0)
-        model_id = stored.number
-        if batch.replace:
-            stored.log.clear()
-            self.db.execute("DELETE FROM clocks WHERE model = ?", (model_id,))
-            self.db.execute("DELETE FROM floors WHERE model = ?", (model_id,))
-            stored = stored._replace(log=self._log_tables(model_id, batch.name))
-        for source in batch.folded:
-            row = (model_id, self._source_ids.get(source))
-            self.db.execute("DELETE FROM clocks WHERE model = ? AND source = ?", row)
-            self.db.execute("DELETE FROM floors WHERE model = ? AND source = ?", row)
-        added = list(batch.entries)
-        ids = self._number_sources(batch, added)
-        stored.log.write(added, batch.freed, batch.start, batch.end, ids)
-        for table, times in (("clocks", batch.times), ("floors", batch.floor)):
-            if times:
-                self.db.executemany(
-                    f"INSERT OR REPLACE INTO {table} VALUES(?, ?, ?, ?)",
-                    [(model_id, ids[s], time, time_crc(time, s, batch.name)) for s, time in times],
-                )
-        if stored.counted != UNCOUNTED:
-            self._count(batch.name, stored, UNCOUNTED)
-            stored = stored._replace(counted=UNCOUNTED)
-        self._models[batch.name] = stored
-
-    def _count(self, name: str, stored: _StoredModel, count: int) -> None:
-        """Save the number of a model's rows. Not done with each write, since it costs a page."""
-        crc = model_crc(stored.number, name, stored.data_type, count)
-        statement = "UPDATE models SET rows = ?, crc = ? WHERE id = ?"
-        self.db.execute(statement, (count, crc, stored.number))
-
-    def _number_sources(self, batch: ModelBatch, added: Sequence[Updates]) -> Mapping[Source, int]:
-        """Give a number to each new source in a batch. Returns the numbers of all sources."""
-        ids = self._source_ids
-        clock_sources = [[source for source, _ in times] for times in (batch.times, batch.floor)]
-        for sources in (*(updates.sources for updates in added), *clock_sources):
-            for source in dict.fromkeys(sources):  # not a set, so that the order is always the same
-                if source not in ids:
-                    ids[source] = self._insert("INSERT INTO sources(source) VALUES(?)", (source,))
-        return ids
-
-    def _insert(self, statement: str, values: Sequence[object]) -> int:
-        row_id = self.db.execute(statement, values).lastrowid
-        assert row_id is not None
-        return row_id
-
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        if self._in_doubt:
-            self._reread()
-        self._in_doubt = True
         self.db.execute("BEGIN IMMEDIATE")
         try:
             yield
@@ -322,20 +223,6 @@ class Database:
             if self.db.in_transaction:
                 self.db.execute("ROLLBACK")
             raise
-        self._in_doubt = False
-
-    def _reread(self) -> None:
-        """Read from the database what it holds. No other program writes to it."""
-        sources = self.db.execute("SELECT source, id FROM sources ORDER BY id")
-        self._source_ids = {Source(source): i for source, i in sources}
-        self._models = {
-            name: _StoredModel(i, data_type, self._log_tables(i, name), counted)
-            for i, name, data_type, counted in self.db.execute(
-                "SELECT id, name, type, rows FROM models"
-            ).fetchall()
-        }
-        for stored in self._models.values():
-            stored.log.reread()
 
     # --- files and checkpoints ---
 
@@ -374,54 +261,19 @@ class Database:
     def close(self, meta: Meta) -> None:
         """Save `meta`, make a checkpoint, and close the database."""
         try:
-            if meta:
-                self.note(meta)
-                self._count_all()
             with disk_errors(self.path, "can't close"), self._synced():
+                if meta:
+                    with self._transaction():
+                        self._note({**meta, COUNTED: ""})  # its own row counts, too
+                        self._note({COUNTED: self._counts()})
                 self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         finally:
             self.abandon()
 
-    def _count_all(self) -> None:
-        """Save the numbers of all rows, so that the next start can detect a missing one."""
-        with disk_errors(self.path, "can't write"), self._transaction():
-            for name, stored in self._models.items():
-                if stored.counted != stored.log.count:
-                    self._count(name, stored, stored.log.count)
-            self._note({COUNTED: ""})  # its own row counts, too
-            self._note({COUNTED: self._counts()})
-
     def abandon(self) -> None:
         """Close the database, whatever state it is in."""
-        try:
+        with suppress(sqlite3.Error):  # it is damaged, or the disk fails; either was reported
             self.db.close()
-        except sqlite3.Error:
-            pass  # it is damaged, or the disk fails; either was reported
-
-
-class _LoadProgress:
-    """Progress of a load."""
-
-    def __init__(self, path: Path, progress: Progress) -> None:
-        self.path = path
-        self.progress = progress
-        self.total_bytes = 0
-        self._rows = 0
-        self._bytes = 0
-
-    def read(self, records: Sequence[bytes]) -> None:
-        self._rows += len(records)
-        self._bytes += sum(map(len, records)) + ROW_BYTES * len(records)
-        total = self._rows * max(self.total_bytes, self._bytes) // self._bytes
-        self.progress(self._rows, total)
-
-    @contextmanager
-    def checking_rows(self) -> Iterator[None]:
-        """Raise Damaged for values of a type that is never saved, and for a missing source."""
-        try:
-            yield
-        except (TypeError, KeyError, ValueError, AttributeError, OverflowError) as error:
-            raise Damaged("can't read", self.path, "corrupt data in a row") from error
 
 
 def _scalar(db: sqlite3.Connection, statement: str) -> int:

@@ -59,6 +59,15 @@ def check_intact(holds: bool, path: Path, what: str) -> None:
         raise Damaged("can't read", path, f"corrupt data in {what}")
 
 
+@contextmanager
+def corrupt_rows(path: Path) -> Iterator[None]:
+    """Raise Damaged for values of a type that is never saved, and for a missing source."""
+    try:
+        yield
+    except (TypeError, KeyError, ValueError, AttributeError, OverflowError) as error:
+        raise Damaged("can't read", path, "corrupt data in a row") from error
+
+
 def disk_error(path: Path, attempt: str, error: OSError) -> DiskError:
     """Return the DiskError for an error of a system call."""
     if error.errno in (ENOSPC, EDQUOT):

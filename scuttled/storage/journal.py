@@ -43,7 +43,7 @@ from scuttled.replica.storage_cursor import Marks
 from scuttled.replica.update import Source
 from scuttled.storage.directory import JOURNAL
 from scuttled.storage.errors import disk_error, disk_errors
-from scuttled.storage.log_tables import split_by_size
+from scuttled.storage.model_tables import split_by_size
 from scuttled.whole_file import sync_folder
 
 FRAME_BYTES = 1 << 20  # a batch with more records has several frames
@@ -300,15 +300,11 @@ def with_frames(saved: SavedModel, frames: Sequence[Frame]) -> SavedModel:
     if not frames:
         return saved
     in_database = end = saved.positions[-1] + 1 if saved.positions else 0
-    # The updates of a source share one object.
-    interned = {source: source for source in saved.clock}
     marks = saved.marks
     for frame in frames:
         for positions, sources, records in frame.updates:
             new = bisect_left(positions, end)  # the first ones may be in the database, too
-            saved.positions.extend(positions[new:])
-            saved.sources.extend(interned.setdefault(source, source) for source in sources[new:])
-            saved.records.extend(records[new:])
+            saved.extend(Updates(positions[new:], sources[new:], records[new:]))
             end = max(end, positions[-1] + 1)
         for source, time in frame.times:
             saved.clock[source] = max(time, saved.clock.get(source, 0))

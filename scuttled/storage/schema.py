@@ -5,8 +5,8 @@
 
 The checksum of a row covers everything that the row means. That of an entry covers its record,
 position, source and model name. So a flipped bit is found when the state is loaded, whether it is
-in a value or in the number that says whose value it is. `models.rows` is the number of a model's
-entries after a clean stop.
+in a value or in the number that says whose value it is. `models.rows` is the number of updates
+that the model had in memory, so a missing row is found, too.
 """
 
 import sqlite3
@@ -72,10 +72,7 @@ def seed(source: bytes, model: str) -> int:
 
 
 def entry_crc(record: bytes, position: int, source: bytes, model: str) -> int:
-    """Return the checksum of an entry.
-
-    Loading and saving compute the same value themselves, because they know the seed.
-    """
+    """Return the checksum of an entry. Loading computes the same value with a known seed."""
     return crc32(record, seed(source, model) ^ position)
 
 

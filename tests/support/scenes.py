@@ -238,7 +238,10 @@ def a_keyed_node(number, keyring=None):
 
 def save(node, disk=None):
     """Storage writes until there is nothing left."""
-    (disk or MemoryDisk(node.author.node_id)).save(node)
+    if disk is not None:
+        disk.save(node)
+    while (batch := node.durability.for_database()) is not None:
+        node.durability.note_in_database(batch)
 
 
 def default(node):

@@ -29,10 +29,10 @@ class Store(Storage):
     def write(self, batch, file=0):
         super().write(batch, file)
 
-    def save(self, node):
+    def save(self, node, file=0):
         """Write everything to the database, like the daemon."""
         while (batch := node.durability.for_database()) is not None:
-            self.write(batch)
+            self.write(batch, file)
             node.durability.note_in_database(batch)
 
     def close(self, last=0):

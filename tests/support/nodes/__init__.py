@@ -59,6 +59,7 @@ class MemoryDisk:
                 table.rows.pop(position, None)
             for positions, sources, records in part.entries:
                 table.rows.update(zip(positions, zip(sources, records, strict=True), strict=True))
+            assert len(table.rows) == part.live, "a start would take the database for damaged"
             for source in part.folded:
                 table.clock.pop(source, None)
                 table.floor.pop(source, None)

@@ -8,9 +8,10 @@ from support.scenes import WALL, default, entries, source, state, write
 from support.stores import RNG, FailingDisk, begun, opened, started
 
 from scuttled.errors import StorageError
+from scuttled.replica.change import slot_of
 from scuttled.replica.checkpoint import Updates
-from scuttled.storage import log_tables
-from scuttled.storage.log_tables import BLOCK_BYTES_MAX, pack, split_by_size, unpack
+from scuttled.storage import model_tables
+from scuttled.storage.model_tables import BLOCK_BYTES_MAX, pack, split_by_size, unpack
 
 ONE, TWO = source(1), source(2)
 MORE = [pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40)]
@@ -37,44 +38,46 @@ def restarted(storage, directory):
 
 
 @pytest.mark.parametrize("seed", [*range(4), *MORE])
-def test_random_changes_on_a_failing_disk_are_read_as_the_log(seed, tmp_path, monkeypatch):
-    monkeypatch.setattr(log_tables, "BLOCK_MIN", 4)
-    monkeypatch.setattr(log_tables, "BLOCK_BYTES_MAX", 2000)
-    monkeypatch.setattr(log_tables, "THINNED_MAX", 1)
+def test_random_changes_failures_and_kills_leave_the_log(seed, tmp_path, monkeypatch):
+    monkeypatch.setattr(model_tables, "BLOCK_MIN", 4)
+    monkeypatch.setattr(model_tables, "BLOCK_BYTES_MAX", 2000)
+    monkeypatch.setattr(model_tables, "THINNED_MAX", 1)
     rng = random.Random(seed)
 
     def chance():
         return rng.choice(("before", "after")) if rng.random() < 0.3 else ""
 
+    def change():
+        if rng.random() < 0.5:
+            first = rng.randrange(60)
+            burst(node, range(first, first + rng.choice((1, 5, 30))), "v" * rng.randrange(90))
+        else:  # delete some of the newest keys
+            for _, record, _ in list(default(node).log.entries())[-rng.randrange(1, 5) :]:
+                default(node).discard(slot_of(record).decode(), WALL)
+        default(node).collect(lambda *_: rng.random() < 0.8, WALL + 1)
+        node.accepted(default(node))
+
     storage, node = restarted(opened(tmp_path), tmp_path)
-    storage.save(node)
-    for _ in range(6):
+    for _ in range(20):
+        file = storage.next_file
         database = storage._database
         database.db = FailingDisk(database.db, chance)
-        look = database._measure_files
-
-        def look_at_failing_disk(look=look):
-            if rng.random() < 0.1:
-                raise PermissionError("permission denied")
-            return look()
-
-        monkeypatch.setattr(database, "_measure_files", look_at_failing_disk)
-        for _ in range(20):
-            first = rng.randrange(60)
-            burst(node, range(first, first + rng.choice((1, 2, 5, 30))), "v" * rng.randrange(90))
-            for n in range(rng.randrange(6)):
-                default(node).discard(f"k{n}", WALL)
-            default(node).collect(lambda *_: rng.random() < 0.5, WALL + 1)
-            node.accepted(default(node))
+        for _ in range(rng.randrange(8)):
+            change()
             if (batch := node.durability.for_database()) is not None:
                 with suppress(StorageError):
-                    storage.write(batch)
+                    storage.write(batch, file)
                     node.durability.note_in_database(batch)
         database.db = database.db._db
-        monkeypatch.setattr(database, "_measure_files", look)
-        storage.save(node)
+        storage.save(node, file)
         before = default(node)
-        storage, node = restarted(storage, tmp_path)
+        if rng.random() < 0.5:
+            storage, node = restarted(storage, tmp_path)
+        else:
+            burst(node, [rng.randrange(60)])
+            storage.journal.append(storage.journal.encode(node.durability.for_journal()), file)
+            storage.kill()
+            storage, node = started(tmp_path)
         assert entries(default(node).log) == entries(before.log)
         assert state(default(node)) == state(before)
 
@@ -100,10 +103,28 @@ def test_a_block_is_rewritten_at_half_its_size_and_deleted_empty(tmp_path):
     assert default(node).count == 200
 
 
+def test_deleted_keys_at_the_end_of_a_block_stay_deleted_after_a_kill(tmp_path):
+    """The first write to the database then begins within the block."""
+    storage, node = started(tmp_path)
+    burst(node, range(200))
+    storage.save(node)
+    default(node).discard("k199", WALL)
+    default(node).collect(lambda *_: True, WALL + 1)
+    node.accepted(default(node))
+    storage.save(node)
+    write(node, "new")
+    storage.journal.append(storage.journal.encode(node.durability.for_journal()), 0)
+    storage.kill()
+    storage, node = started(tmp_path)
+    storage.save(node)
+    storage.kill()
+    assert default(started(tmp_path)[1]).lookup(b"k199") is None
+
+
 def test_large_values_have_rows_of_their_own():
     large = [b"x" * BLOCK_BYTES_MAX] * 100
     parts = list(split_by_size(Updates(range(100), [ONE] * 100, large)))
-    assert all(len(part.records) < log_tables.BLOCK_MIN for part in parts)
+    assert all(len(part.records) < model_tables.BLOCK_MIN for part in parts)
     assert [at for part in parts for at in part.positions] == list(range(100))
 
 

@@ -16,7 +16,7 @@ from scuttled.errors import CantCreate, StorageError
 from scuttled.node.durability import HLC_AHEAD_TICKS
 from scuttled.replica.change import TEXT
 from scuttled.replica.checkpoint import Batch, ModelBatch
-from scuttled.storage import log_tables
+from scuttled.storage import model_tables
 from scuttled.storage.directory import FILE, Identity
 from scuttled.storage.schema import SCHEMA
 
@@ -105,9 +105,8 @@ def test_the_disk_of_the_simulation_keeps_what_storage_keeps(tmp_path):
 
 
 def test_a_batch_is_written_whole_or_not_at_all(tmp_path):
-    """Numbers of sources and models that were drawn in a failed transaction are drawn again."""
     storage = opened(tmp_path)
-    good = ModelBatch("a", "map", pieces((0, source(1), b"x" * 9)), [(source(1), 5)], 1, 1)
+    good = ModelBatch("a", "map", pieces((0, source(1), b"x" * 9)), [(source(1), 5)], 1, 1, live=1)
     bad = ModelBatch("b", "map", pieces((0, source(2), 2**70)), [(source(2), 5)], 1, 1)
     late = ModelBatch("a", "map", pieces((1, source(3), b"y" * 9)), [(source(3), 2**70)], 2, 1)
     for other in (bad, late, late):
@@ -125,13 +124,13 @@ def test_models_keep_entries_clocks_and_floors_apart(tmp_path):
     storage = opened(tmp_path)
     one, two = source(1), source(2)
     old = pieces(*((at, one, b"old" * 5) for at in range(9)))
-    batch = ModelBatch("a", "map", old, [(one, 5)], 9, 1, floor=[(one, 2)])
+    batch = ModelBatch("a", "map", old, [(one, 5)], 9, 1, live=9, floor=[(one, 2)])
     storage.write(Batch([batch, batch._replace(name="b"), batch._replace(name="c")], 1))
     rest = ModelBatch("b", "map", pieces(), [], 9, 0, start=9, freed=range(9), floor=[(one, 4)])
     storage.write(Batch([rest], 1))
     new = pieces((9, two, b"new" * 5))
-    replacing = ModelBatch("c", "map", new, [(two, 7)], 10, 2, floor=[(two, 1)], replace=True)
-    storage.write(Batch([replacing], 1))
+    replacing = ModelBatch("c", "map", new, [(two, 7)], 10, 2, live=1, floor=[(two, 1)])
+    storage.write(Batch([replacing._replace(replace=True)], 1))
     assert {m.name: (m.records, m.clock, m.floor) for m in storage.load()} == {
         "a": ([b"old" * 5] * 9, {one: 5}, {one: 2}),
         "b": ([], {one: 5}, {one: 4}),
@@ -141,16 +140,16 @@ def test_models_keep_entries_clocks_and_floors_apart(tmp_path):
 
 @pytest.mark.parametrize(("block_min", "expected"), [(64, [3000]), (10_000, [1000, 2000, 3000])])
 def test_loading_reports_its_progress(tmp_path, monkeypatch, block_min, expected):
-    monkeypatch.setattr(log_tables, "BLOCK_MIN", block_min)
-    monkeypatch.setattr(log_tables, "LOAD_ROWS", 1000)
+    monkeypatch.setattr(model_tables, "BLOCK_MIN", block_min)
+    monkeypatch.setattr(model_tables, "LOAD_ROWS", 1000)
     storage, node = started(tmp_path)
     for n in range(3000):
         write(node, f"k{n}")
     storage.save(node)
     reports = []
-    list(storage.load(lambda rows, about: reports.append((rows, about))))
+    list(storage.load(lambda rows, total: reports.append((rows, total))))
     assert [rows for rows, _ in reports][: len(expected)] == expected
-    assert all(rows <= about < 3 * 3001 for rows, about in reports)
+    assert {total for _, total in reports} == {reports[-1][0]}
 
 
 # --- the directory -------------------------------------------------------------------------------
