@@ -111,13 +111,13 @@ class Flusher:
         # True after an error of the journal, until the database was written.
         self._journal_fails = False
         self._database_due = Wakeup()  # rung if the database has to be written at once
-        self._disk_space = self._measure_space()  # what users may add
+        self._disk_space = storage.measure_space()  # what users may add
         self._journal_bytes = storage.journal.bytes  # size of the journal at that measurement
         self._backoff = Backoff(*RETRY_S)
         self._replaced_at_s = -REPLACE_INTERVAL_S
         self.durability.storage.add(self._journal_due.ring)
         self._journal_due.ring()  # what `begin` wrote
-        if storage.marked:  # the disk was full when the daemon started
+        if storage.directory.marked:  # the disk was full when the daemon started
             self.durability.relay_unsaved(True)
 
     # --- the journal ---
@@ -229,19 +229,7 @@ class Flusher:
         else:
             self.storage.write(batch, file)
             self.checkpoints.record(self.environment.turn.clock() - began_s)
-        return self._measure_space()
-
-    def _measure_space(self) -> int:
-        try:
-            space = self.storage.measure_space()
-            if self.storage.wants_shrinking:
-                self.storage.shrink()
-                space = self.storage.measure_space()
-        except Damaged:
-            raise
-        except StorageError:
-            return 0  # the next write reports it
-        return space
+        return self.storage.measure_space()
 
     def save_remaining(self) -> None:
         """Save everything before the daemon ends. The StorageError counts what is not on disk."""
@@ -282,7 +270,7 @@ class Flusher:
         if not self.durability.relays_unsaved:
             # Otherwise unsaved updates are not forwarded, and peers get them from others.
             with suppress(StorageError):
-                await self.environment.run_blocking(self.storage.mark)
+                await self.environment.run_blocking(self.storage.directory.mark)
                 self.durability.relay_unsaved(True)
         await trio.sleep(self._backoff.next_s())
         self._database_due.ring()

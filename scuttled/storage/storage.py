@@ -22,7 +22,7 @@ have to extend the database, the log is copied early while the disk is nearly fu
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -93,7 +93,6 @@ class Storage:
         self._is_running = False
         self._meta: Meta = {}
         self._is_unsigned = False
-        self.wants_shrinking = False  # the disk is nearly full, and most of the database is free
         self._db: Database | None = None
         try:
             try:
@@ -242,7 +241,7 @@ class Storage:
                 self.directory.unmark()
             self._note_run()
         except Full:  # `_write` and `unmark` save it later
-            self.mark()
+            self.directory.mark()
             self._meta["node_id"] = identity.node_id
             self._life = 0
             self._is_running = True
@@ -351,7 +350,7 @@ class Storage:
         with suppress(StorageError):  # a start ignores them, and the next call tries again
             self.journal.delete_before(file)
         if self._database.wal_bytes > CHECKPOINT_BYTES or not self.has_spare_space:
-            self._try_to_empty_log()
+            self.empty_log()
 
     def _save_with_space(
         self, save: Callable[[], None], size: int = 0, *, frees: bool = False
@@ -372,22 +371,27 @@ class Storage:
             except (Damaged, Locked):
                 raise
             except StorageError:
-                self._try_to_empty_log()
+                self.empty_log()
         growth = directory.reserve_bytes // 4 if frees and directory.reserve() else 0
         directory.release()
         try:
             with self._database.bounded(growth):
                 save()
         finally:  # this also removes what a failed write has left in the log
-            self._try_to_empty_log()
-
-    def _try_to_empty_log(self) -> None:
-        try:
             self.empty_log()
-        except Damaged:
-            raise
-        except StorageError:
-            pass  # a write may still succeed
+
+    def empty_log(self) -> None:
+        """Copy the write-ahead log into the database, and truncate it. Raises only Damaged.
+
+        On a full disk the database may grow into the reserve. The space of the log then becomes the
+        new reserve.
+        """
+        with _only_damage():
+            self.directory.release()
+            try:
+                self._database.checkpoint()
+            finally:
+                self.directory.reserve()
 
     def _write(self, batch: Batch, file: int) -> None:
         meta: Meta = {_JOURNAL: file}
@@ -403,14 +407,6 @@ class Storage:
         self._meta.update(meta)
         self._life = batch.life
 
-    @property
-    def marked(self) -> bool:
-        return self.directory.marked
-
-    def mark(self) -> None:
-        """Mark the directory: this run sends updates that it may lose. Works on a full disk."""
-        self.directory.mark()
-
     def unmark(self) -> None:
         """Remove the mark, since everything is saved."""
         self.directory.unmark()
@@ -424,53 +420,39 @@ class Storage:
         self._database.check_files()
 
     def measure_space(self) -> int:
-        """Return how many bytes users may add in one transaction; 0 if the disk is nearly full.
+        """Return how many bytes users may add in one transaction. Raises only Damaged.
 
-        The remaining space is for deletions and for updates from peers. Also determines whether the
-        database should shrink. Must not run during a write.
+        It is 0 if the disk fails or is nearly full. The remaining space is for deletions and for
+        updates from peers. Must not run during a write.
         """
         directory = self.directory
-        directory.measure()
-        free = directory.free_bytes
-        reserve = directory.reserve_bytes
-        self.wants_shrinking = False
-        if self.has_spare_space:
-            return int(free / COPIES)
-        if not directory.reserve():
-            return 0
-        used, spare = self._database.sizes()
-        self.wants_shrinking = spare > free and used * COPIES < free + reserve
-        if free + spare < reserve:
-            return 0
-        # Either the database grows, or the free pages are enough and the log uses the reserve.
-        return int(
-            max(free / COPIES, min(spare / DATABASE_COPIES, (free + reserve) / (COPIES - 1)))
-        )
-
-    def shrink(self) -> None:
-        """Return the free pages of the database to the disk. Must not run during a write."""
-        self.directory.release()
-        try:
-            self._database.vacuum()
-        finally:
-            self._try_to_empty_log()
+        with _only_damage():
+            directory.measure()
+            if self.has_spare_space:
+                return int(directory.free_bytes / COPIES)
+            if not directory.reserve():
+                return 0
+            reserve = directory.reserve_bytes
+            used, spare = self._database.sizes()
+            if spare > directory.free_bytes > used * COPIES - reserve:
+                # Most of the database is free, and the rest fits into the log: shrink the file.
+                directory.release()
+                try:
+                    self._database.vacuum()
+                finally:
+                    self.empty_log()
+                _, spare = self._database.sizes()
+            free = directory.free_bytes
+            if free + spare >= reserve:
+                # Either the database grows, or its free pages suffice and the log uses the reserve.
+                in_free_pages = min(spare / DATABASE_COPIES, (free + reserve) / (COPIES - 1))
+                return int(max(free / COPIES, in_free_pages))
+        return 0
 
     @property
     def has_spare_space(self) -> bool:
         """True if the disk is far from full."""
         return self.directory.free_bytes > SPARE_RESERVES * self.directory.reserve_bytes
-
-    def empty_log(self) -> None:
-        """Copy the rest of the write-ahead log, and truncate it. Must not run during a write.
-
-        On a full disk the database may grow into the reserve. The space of the log then becomes the
-        new reserve.
-        """
-        self.directory.release()
-        try:
-            self._database.checkpoint()
-        finally:
-            self.directory.reserve()
 
     @property
     def bytes(self) -> int:
@@ -484,7 +466,7 @@ class Storage:
         """
         try:
             if self._db is not None:
-                meta: Meta = {"run": ""} if self._is_running and not self.marked else {}
+                meta: Meta = {"run": ""} if self._is_running and not self.directory.marked else {}
                 if last:
                     meta["hlc"] = last
                 self.directory.release()
@@ -493,3 +475,14 @@ class Storage:
         finally:
             self.directory.reserve()
             self.directory.close()
+
+
+@contextmanager
+def _only_damage() -> Iterator[None]:
+    """Ignore a disk that fails. The next write reports that, unless it succeeds."""
+    try:
+        yield
+    except Damaged:
+        raise
+    except StorageError:
+        pass

@@ -26,7 +26,7 @@ EQUAL = {
     # A marked run is never taken for a clean one: see unit/storage/test_identity.
     (
         "storage/storage.py",
-        'meta: Meta = {"run": ""} if self._is_running and not self.marked else {}',
+        'meta: Meta = {"run": ""} if self._is_running and not self.directory.marked else {}',
         'meta: Meta = {"run": ""} if self._is_running else {}',
     ),
     # After an error the connection is closed, which undoes the transaction.

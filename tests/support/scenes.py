@@ -19,7 +19,6 @@ from scuttled.replica.update import Instant, NodeId, Stamp, Update, make_source,
 from scuttled.replica.version_vector import Clock
 from scuttled.runtime.logs import LogRing
 from scuttled.transport.keys import make_keyring
-from support.nodes import MemoryDisk
 
 WALL = 1_700_000_000_000
 NOW = Instant(0.0, WALL)

@@ -14,6 +14,7 @@ from scuttled.environment import Environment
 from scuttled.errors import StorageError
 from scuttled.replica.update import Instant
 from scuttled.simulation.machine import VirtualWorker
+from scuttled.storage.directory import Directory
 from scuttled.storage.errors import DiskError, Full, Locked
 from scuttled.storage.flusher import REPLACE_INTERVAL_S, Flusher, SmallFiles
 from scuttled.storage.journal import Journal
@@ -158,7 +159,7 @@ async def test_a_full_disk_accepts_only_deletions(tmp_path, monkeypatch):
 
 async def test_a_node_that_starts_on_a_full_disk_relays_unsaved_updates(tmp_path):
     storage, node = started(tmp_path)
-    storage.mark()
+    storage.directory.mark()
     Flusher(node, storage, Jumping())
     assert node.durability.relays_unsaved
 
@@ -170,18 +171,18 @@ async def test_nothing_unsaved_is_shown_without_a_mark_on_disk(tmp_path, monkeyp
         with monkeypatch.context() as write_fails:
             fail_writes(write_fails)
             with monkeypatch.context() as mark_fails:
-                mark_fails.setattr(Storage, "mark", raises(DiskError, "read-only file system"))
+                mark_fails.setattr(Directory, "mark", raises(DiskError, "read-only file system"))
                 write(node, "k")
                 await trio.sleep(1)
                 assert node.durability.failure == "x: no space left on device"
                 assert (node.durability.relays_unsaved, log.visible, log.end) == (False, 0, 1)
             await trio.sleep(1.5)
             assert (node.durability.relays_unsaved, log.visible, log.durable) == (True, 1, 0)
-            assert flusher.storage.marked
+            assert flusher.storage.directory.marked
         await trio.sleep(1.5)
         assert node.durability.failure == ""
         assert (node.durability.relays_unsaved, log.durable) == (False, 1)
-        assert not flusher.storage.marked
+        assert not flusher.storage.directory.marked
     for message in ("writes are rejected", "the disk accepts writes again"):
         assert caplog.text.count(message) == 1
 

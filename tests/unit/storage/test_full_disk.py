@@ -53,9 +53,6 @@ def test_deletions_make_room_on_a_volume_that_is_full_of_keys(small, size, toget
     assert save(node, storage)
     default(node).discard_all([str(number) for number in range(count)], WALL)
     assert save(node, storage)
-    storage.measure_space()
-    if storage.wants_shrinking:
-        storage.shrink()
     assert add_until_full(node, storage, size, together) * size > MIB / 2
     storage.close()
     storage, node = started(small)
@@ -101,7 +98,7 @@ def test_a_new_identity_on_a_full_volume_is_saved_once_there_is_room(small):
     filler = fill(small)
     storage = opened(small)
     begun_as = storage.begin("boot", RNG.getrandbits, node_id(7)).identity
-    assert (begun_as.node_id, storage.marked) == (node_id(7), True)
+    assert (begun_as.node_id, storage.directory.marked) == (node_id(7), True)
     node = begun(storage)
     node.author.node_id = begun_as.node_id
     node.author.begin_life(begun_as.life)
@@ -112,7 +109,7 @@ def test_a_new_identity_on_a_full_volume_is_saved_once_there_is_room(small):
     storage.unmark()
     storage.close()
     again = opened(small)
-    assert not again.marked
+    assert not again.directory.marked
     assert (again.identity().node_id, again.identity().life) == (node_id(7), begun_as.life)
     assert again.begin("boot", RNG.getrandbits, node_id(7)).warnings == []
 

@@ -167,11 +167,11 @@ def test_another_disk_in_the_same_boot_is_a_clone(tmp_path, monkeypatch):
 
 def test_a_run_that_was_marked_to_its_end_is_followed_by_a_new_life(tmp_path):
     def marked_to_the_end(storage):
-        storage.mark()
+        storage.directory.mark()
         storage.close()
 
     def marked_for_a_while(storage):
-        storage.mark()
+        storage.directory.mark()
         storage.unmark()
         storage.close()
 
