@@ -216,12 +216,15 @@ class ArrivalLog:
             self.end = tail.end = self.end + count
             records = records[count:]
 
-    def entry(self, position: int) -> Entry:
-        """Return the entry at `position`, which must not be a hole."""
+    def entry(self, position: int) -> tuple[bytes, Source]:
+        """Return record and source at `position`, which must not be a hole.
+
+        It is a plain tuple, since creating an Entry would make an overwrite a fifth slower.
+        """
         segment, index = self._find(position)
         record = segment.records[index]
         assert record is not None, f"position {position} is a hole"
-        return Entry(record, segment.sources[index])
+        return record, segment.sources[index]
 
     def forget(self, position: int) -> None:
         """Record that the hole at `position` was a collected tombstone: no update replaces it."""

@@ -217,7 +217,8 @@ class Slots(Scuttlebutt):
         position = self._slots.get(slot)
         if position is None:
             return None
-        return change_of(self.log.entry(position).record)
+        record, _ = self.log.entry(position)
+        return change_of(record)
 
     def dominates(self, other: Slot) -> bool:
         """Return True if this state outranks `other`, by the same slot or by a CLEAR."""
@@ -350,7 +351,8 @@ class Slots(Scuttlebutt):
         """
         removed = 0
         for slot, position in list(islice(self._tombstones.items(), TOMBSTONES_PER_CALL_MAX)):
-            tombstone = parse(*self.log.entry(position))
+            record, source = self.log.entry(position)
+            tombstone = parse(record, source)
             if died_ms(tombstone) > before_ms:
                 continue
             if not is_stable(tombstone.source, tombstone.timestamp):
@@ -360,7 +362,7 @@ class Slots(Scuttlebutt):
             if not alone:
                 self.floor.rise(tombstone.source, tombstone.timestamp)
             del self._slots[slot]
-            self._free(slot, position, self.log.entry(position).record)
+            self._free(slot, position, record)
             self.log.forget(position)
             removed += 1
         return removed
@@ -542,12 +544,12 @@ class Slots(Scuttlebutt):
             if earlier != position:
                 # The older one is still in the database, the newer one in the journal. They are
                 # equal if an expired slot was moved to the end of the log.
-                old = self.log.entry(earlier)
-                if old != (record, source) and not outranks(record, source, *old):
+                old, old_source = self.log.entry(earlier)
+                if outranks(old, old_source, record, source):
                     self.log.free(position)
                     self.bytes -= len(record)
                     continue
-                self._free(slot, earlier, old.record)
+                self._free(slot, earlier, old)
                 slots[slot] = position
             if DELETED < record[KIND_AT] < OWN:
                 continue

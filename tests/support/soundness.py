@@ -54,7 +54,7 @@ def _check_counts(model):
     entries = [model.log.entry(at) for at in model._slots.values()]
     slots = [parse(*entry) for entry in entries]
     assert model.log.live == len(entries) == sum(segment.live for segment in model.log.segments)
-    assert model.bytes == sum(len(entry.record) for entry in entries)
+    assert model.bytes == sum(len(record) for record, _ in entries)
     ended = [slot for slot in slots if slot.kind == DELETED or model.has_expired(slot.slot)]
     assert model.tombstones == len(ended)
     assert model.count >= 0

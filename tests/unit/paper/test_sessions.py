@@ -44,7 +44,7 @@ class Sessions:
         self.replicas = [Replica(node) for node in range(nodes)]
         for index, number in enumerate(self.copies.latest.tolist()):
             self._put(index, number, 0.0)
-        self.update_bytes = len(self.replicas[0].model.log.entry(0).record) + RECORD_OVERHEAD
+        self.update_bytes = len(self.replicas[0].model.log.entry(0)[0]) + RECORD_OVERHEAD
 
     def second(self, second, rate, budget):
         """Simulate one second. A message holds `budget` updates."""
