@@ -48,6 +48,7 @@ LINKS_MAX = 512  # incoming connections; further ones are closed at once
 SKEW_MS = 500  # difference between two clocks from which it is logged
 REFUSED_S = 2 * RETRY_MAX_S  # a peer that was refused would have tried again after this time
 REFUSED_MAX = 512  # refusals that are remembered; beyond that, all are forgotten
+RECEIVE_S = 0.002  # time for the messages of one link, after which other tasks run
 
 QUIET = (Code.LEAVING, Code.AFRESH, Code.FULL)  # normal reasons for a link to end
 
@@ -202,6 +203,9 @@ class Gossip:
             if link.awaits is not None:
                 await wait_for_future(link.awaits)
                 data = b""
+            elif link.unread is not None:
+                await trio.lowlevel.checkpoint()
+                data = b""
             elif not (data := await reader.receive()):
                 message = "the connection was closed"
                 if link.peer is None:
@@ -212,7 +216,7 @@ class Gossip:
                 was_up = link.up
                 stopped = len(link.exchange.stopped)
                 try:
-                    link.receive(data, self.now())
+                    link.receive(data, self.now(), self.turn.time_limit(RECEIVE_S))
                 except RemoteProtocolError as error:
                     link.close(Code.PROTOCOL, error.message)
                 except Exception as error:

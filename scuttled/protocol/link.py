@@ -69,7 +69,7 @@ from scuttled.protocol.messages import (
     Tell,
 )
 from scuttled.protocol.progress import STALL_S
-from scuttled.replica.update import Instant, NodeId
+from scuttled.replica.update import Instant, NodeId, count_updates
 
 # Small messages that may wait. A peer that causes more is flooding this node.
 OUTBOX_MAX = 64
@@ -77,6 +77,8 @@ OUTBOX_MAX = 64
 RESPONSE_BYTES_MAX = 512 << 10
 # Bytes drawn for one write. It bounds how long other links wait.
 DRAW_BYTES = 64 << 10
+# Updates that are merged in one step. With a million keys, an overwrite takes 5 us.
+STEP_UPDATES = 256
 # Seconds without a byte from the peer after which the link is closed.
 SILENCE_S = 10.0
 # Seconds that the handshake may take, from the start of the connection.
@@ -212,6 +214,8 @@ class Link(LinkState):
         self.heartbeat = Heartbeat(now)
         self._hash_mismatches = 0  # PINGs in a row with another hash than ours
         self._frames = Frames()
+        # The messages for which the last `receive` had no time. Only a link that is up has any.
+        self.unread: Iterator[Message] | None = None
         self._outbox: list[Message] = []  # at most OUTBOX_MAX
         self.exchange = Exchange(host, self)
         if dialled:
@@ -226,11 +230,14 @@ class Link(LinkState):
 
     # --- called by the I/O code ---
 
-    def receive(self, data: bytes, now: Instant) -> None:
-        """Process bytes from the peer.
+    def receive(
+        self, data: bytes, now: Instant, is_late: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Process bytes from the peer. Stops early if `is_late()` after a message.
 
         Raises RemoteProtocolError if they are invalid; the caller then closes the link. If `awaits`
-        is set afterwards, wait for it, and go on with b"".
+        is set afterwards, wait for it, and go on with b"". If `unread` is set, let other tasks run,
+        and go on with b"".
         """
         if now.mono_s - self.received_at.mono_s >= SILENCE_S:
             # This process was suspended for that long. The peer has given up, and the data is old.
@@ -240,7 +247,9 @@ class Link(LinkState):
         self.bytes_in += len(data)
         pending = [] if self._pending_hello is None else [self._pending_hello]
         self.awaits = self._pending_hello = None
-        for message in chain(pending, self._frames.feed(data)):
+        messages = self.unread or _in_steps(chain(pending, self._frames.feed(data)))
+        self.unread = None
+        for message in messages:
             if self.ended:
                 return
             try:
@@ -254,6 +263,9 @@ class Link(LinkState):
                     self.host.note_duplicate_id(refusal.node_id, refusal.message)
             except TooManySources as error:
                 self.exchange.refuse_model(error.model, Code.SOURCES, error.message)
+            if self.up and is_late():
+                self.unread = messages
+                return
 
     def draw(self, now: Instant) -> bytes:
         """Return the next bytes to send, chosen now, or b"" if there is nothing to send.
@@ -524,6 +536,15 @@ class Link(LinkState):
         if self._hash_mismatches >= HASH_MISMATCHES_MAX:
             self._hash_mismatches = 0
             self.exchange.restart_all()
+
+
+def _in_steps(messages: Iterator[Message]) -> Iterator[Message]:
+    """Yield the messages, with several small DELTAs in place of a large one."""
+    for message in messages:
+        if isinstance(message, Delta) and count_updates(message.runs) > STEP_UPDATES:
+            yield from message.split(STEP_UPDATES)
+        else:
+            yield message
 
 
 def _response_bytes(response: Response) -> int:

@@ -144,6 +144,24 @@ class Delta(NamedTuple):
     commit: dict[Source, int] | None
     hurry: bool = False  # a writer waits until this is saved: acknowledge it at once
 
+    def split(self, size: int) -> "list[Delta]":
+        """Return DELTAs of at most `size` updates, which together have the effect of this one.
+
+        The last one has the cursor and the commit. The others have cursor 0: no acknowledgement.
+        """
+        parts: list[list[Run]] = [[]]
+        count = 0  # updates in the last part
+        for source, records in self.runs:
+            for start in range(0, len(records), size):
+                chunk = records[start : start + size]
+                count += len(chunk)
+                if count > size:
+                    parts.append([])
+                    count = len(chunk)
+                parts[-1].append((source, chunk))
+        last = self._replace(runs=parts.pop())
+        return [*(Delta(self.model, self.round, runs, 0, None) for runs in parts), last]
+
 
 class Reset(NamedTuple):
     """A part of the whole state of a model, for a peer that lies below our floor.

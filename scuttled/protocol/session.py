@@ -525,7 +525,7 @@ class Session:
             self._merge_peer_clock(delta.commit)
         # A round with refused updates is not acknowledged, so that they are sent again.
         if delta.round == self.round and not self.refused:
-            if delta.runs:
+            if delta.runs and delta.cursor:
                 self.receipts.note_delta(delta.cursor, received.end)
             if delta.commit is not None:
                 self.complete = True

@@ -180,6 +180,11 @@ class InlineBatch:
         self.due: deque[PromptWakeup] = deque()  # tasks whose work is done at the end of the turn
         self.is_open = False
 
+    def time_limit(self, seconds: float) -> Callable[[], bool]:
+        """Return a function that tells whether so many seconds have passed."""
+        ends_s = self.clock() + seconds
+        return lambda: self.clock() > ends_s
+
     def __enter__(self) -> None:
         self.is_open = True
 

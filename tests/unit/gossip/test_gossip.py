@@ -29,6 +29,19 @@ async def linked():
         yield a, b, nursery
 
 
+async def test_other_tasks_run_while_a_large_message_is_merged(monkeypatch):
+    monkeypatch.setattr("scuttled.gossip.gossip.RECEIVE_S", -1)
+    monkeypatch.setattr("scuttled.protocol.link.STEP_UPDATES", 10)
+    async with linked() as (a, b, _):
+        for n in range(100):
+            a.put(f"k{n}", b"v")
+        counts = set()
+        while b.map.count < 100:
+            counts.add(b.map.count)
+            await trio.lowlevel.checkpoint()
+        assert len(counts) >= 5, "trio runs two tasks in any order"
+
+
 async def test_the_backoff_doubles_and_is_reset_by_a_link():
     a, b = Member(1), Member(2)
     async with listening(b) as nursery:

@@ -288,6 +288,43 @@ def test_an_update_is_acknowledged_when_it_is_saved():
     assert [type(message) for message in sent(line, 1, at(due_s))] == [Have]
 
 
+def test_a_large_delta_is_merged_in_steps_and_acknowledged_after_the_last(monkeypatch):
+    monkeypatch.setattr(link, "STEP_UPDATES", 2)
+    monkeypatch.setattr(exchange, "HAVE_BYTES", 0)
+    one, two = a_node(1), a_node(2)
+    line = a_second_later(one, two)
+    for key in "abcde":
+        write(one, key)
+    save(one)
+    data = line.links[0].draw(at(1))
+    receiver, model = line.links[1], default(two)
+    for keys in (2, 4, 5):
+        receiver.receive(data, at(1), is_late=lambda: True)
+        data = b""
+        save(two)
+        haves = [m for m in decoded(receiver.draw(at(1))) if isinstance(m, Have)]
+        is_whole = keys == 5
+        assert (model.count, bool(model.clock[source(1)])) == (keys, is_whole)
+        assert [have.cursor for have in haves] == ([5] if is_whole else [])
+    receiver.receive(b"", at(1), is_late=lambda: True)
+    assert receiver.unread is None
+
+
+@pytest.mark.parametrize("sizes", [[], [3], [7], [1, 1, 1, 1], [2, 5, 1]])
+def test_the_parts_of_a_delta_have_its_updates_in_order(sizes):
+    runs = [(source(n), [b"%d" % i for i in range(size)]) for n, size in enumerate(sizes)]
+    whole = Delta("m", 4, runs, 9, {source(1): 5}, hurry=True)
+    *first, last = parts = whole.split(3)
+
+    def updates(*deltas):
+        return [(s, each) for delta in deltas for s, records in delta.runs for each in records]
+
+    assert updates(*parts) == updates(whole)
+    assert all(len(updates(part)) <= 3 for part in parts)
+    assert all(part._replace(runs=[]) == Delta("m", 4, [], 0, None) for part in first)
+    assert last._replace(runs=runs) == whole
+
+
 def test_a_ping_on_an_idle_link_measures_the_round_trip():
     """A sender waits longer for acknowledgements on a slow link."""
     line = a_second_later()
