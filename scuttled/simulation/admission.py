@@ -350,7 +350,6 @@ class Admission(Actor):
 
         A machine whose invitation was accepted gets no second one: it must be a member already.
         """
-        self.over = True
         for machine in self.machines:
             self.network.names[machine.advertised_name] = (machine.name,)
         for machine in core:

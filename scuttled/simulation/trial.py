@@ -270,6 +270,8 @@ class Trial:
         count = rng.randint(max(2, len(candidates) // 2 + 1), len(candidates))
         core = sorted(rng.sample(candidates, count), key=lambda machine: machine.name)
         nemesis.heal(core)
+        if self.admission is not None:
+            self.admission.over = True
         for machine in core:
             if machine.dying is not None:  # the last fault began in this very instant
                 await machine.dying.wait()

@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from scuttled.errors import UsageError
+from scuttled.gossip import gossip
 from scuttled.gossip.dialer import Dialer
 from scuttled.gossip.targets import Peer, Targets
 from scuttled.membership.cleanup import Cleanup
@@ -34,6 +35,7 @@ from scuttled.simulation import (
     run_many,
     workload,
 )
+from scuttled.storage import model_tables
 from scuttled.storage.flusher import SmallFiles
 from scuttled.storage.storage import Storage
 from scuttled.trust.invitations import ON_DISK, Invitations
@@ -67,7 +69,9 @@ def test_daemons_converge_without_faults():
 
 
 # So small that every limit is met all the time.
+SMALL_STEPS = [(link, "STEP_UPDATES", 1), (gossip, "RECEIVE_S", -1), (model_tables, "BLOCK_MIN", 3)]
 LIMITS = [
+    *SMALL_STEPS,
     (arrival_log, "SEGMENT_ENTRIES", 8),
     (arrival_log, "STAMPS_MAX", 2),
     (session, "SKIPS_MAX", 2),
@@ -86,6 +90,13 @@ def test_daemons_converge_with_tiny_limits(seeds, monkeypatch):
     for limit in LIMITS:
         monkeypatch.setattr(*limit)
     run_all(seeds)
+
+
+def test_no_machine_is_killed_in_the_instant_in_which_the_faults_end(monkeypatch):
+    """This seed failed once, with these limits."""
+    for limit in SMALL_STEPS:
+        monkeypatch.setattr(*limit)
+    run_all([666])
 
 
 # Seeds that failed once: with the seconds of faults, the faults (`old`: those that it draws of the
