@@ -5,6 +5,7 @@ from contextlib import closing
 from itertools import count
 
 import pytest
+from support.waiting import until
 
 KEYS = 3000
 
@@ -39,3 +40,37 @@ def test_acknowledged_writes_survive_kills(fleet, sync, kills):
         lost = {key: number for key, number in acknowledged.items() if held.get(key, -1) < number}
         assert not lost, f"after kill {kill}"
     assert "continuing as life" not in daemon.log(), "a kill is no reason for a new source"
+
+
+@pytest.mark.parametrize("kills", [3, pytest.param(60, marks=pytest.mark.long)])
+def test_loads_deletions_and_drops_survive_kills(fleet, kills):
+    """Loads are saved in blocks. Deletions are soon forgotten, which leaves only holes in them."""
+    rng = random.Random(1)
+    daemon = fleet.daemon("a", env={"SCUTTLED_KEEP_DELETED": "1ms"})
+    expected = {}
+    for kill in range(kills):
+        with daemon.client() as client:
+            for _ in range(rng.randrange(1, 5)):
+                step = rng.choice(("load", "load", "delete", "delete", "drop"))
+                if step == "load":
+                    first = rng.randrange(KEYS)
+                    values = {f"k{n}": str(kill) for n in range(first, first + rng.randrange(900))}
+                    client.set_many(values, model="m")
+                    expected |= values
+                elif step == "delete" and expected:
+                    keys = list(expected)[-rng.randrange(1, 400) :]
+                    client.request("del", model="m", keys=keys)
+                    expected = {key: expected[key] for key in expected.keys() - keys}
+                elif step == "drop" and expected and rng.random() < 0.3:
+                    client.request("model_drop", model="m")
+                    expected = {}
+                if rng.random() < 0.6:
+                    until(lambda: not client.request("status")["deleted"]["count"])
+                    until(lambda: not any(daemon.data.glob("journal.*")))
+            client.set("last", str(kill), model="m")
+            expected["last"] = str(kill)
+            daemon.kill9()
+        daemon.start()
+        with daemon.client() as client:
+            assert dict(client.items(model="m")) == expected, f"after kill {kill}"
+    assert "continuing as life" not in daemon.log()
