@@ -27,7 +27,7 @@ from scuttled.protocol.messages import Delta, Message
 from scuttled.protocol.session import Session
 from scuttled.replica.change import TEXT
 from scuttled.replica.hlc import Author
-from scuttled.replica.update import Instant, NodeId, count_updates
+from scuttled.replica.update import Instant, NodeId
 
 # --- findings, in each output format of the command ---
 
@@ -115,7 +115,7 @@ class Spread:
         """Yield everything that one end of a session sends, and count it."""
         while (delta := session.next_delta(FRAME_BYTES, self._now)) is not None:
             assert isinstance(delta, Delta), "no node forgets deletions here, so none sends a RESET"
-            self.updates_sent += count_updates(delta.runs)
+            self.updates_sent += sum(len(records) for _, records in delta.runs)
             self.delta_bytes += self._record_sent(delta)
             yield delta
 

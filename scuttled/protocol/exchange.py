@@ -60,7 +60,7 @@ from scuttled.protocol.messages import (
 )
 from scuttled.protocol.session import CATCH_UP_IDLE_S, Session
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
-from scuttled.replica.update import Instant, count_updates
+from scuttled.replica.update import Instant
 
 # Seconds between checks whether refused updates from the future are acceptable by now.
 FUTURE_RETRY_S = 0.5
@@ -334,7 +334,8 @@ class Exchange:
         self._active[message.model] = session
         session.moved_s = self.link.moved_s = now.mono_s
         self._begin_ack_delay(now.mono_s)
-        self.link.updates_in += count_updates(message.runs)
+        for _, records in message.runs:
+            self.link.updates_in += len(records)
 
     def receive_have(self, have: Have, now: Instant) -> None:
         """Process an acknowledgement, which may open the in-flight window again."""
@@ -531,7 +532,8 @@ class Exchange:
                 frames.append(codec.encode(delta))
                 budget -= len(frames[-1])
                 self.link.moved_s = now.mono_s
-                self.link.updates_out += count_updates(delta.runs)
+                for _, records in delta.runs:
+                    self.link.updates_out += len(records)
             if session.behind:
                 # A model that has more to send goes to the end of the queue. The next draw begins
                 # with the others, which would get only a few bytes of this one.

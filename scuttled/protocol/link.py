@@ -69,7 +69,7 @@ from scuttled.protocol.messages import (
     Tell,
 )
 from scuttled.protocol.progress import STALL_S
-from scuttled.replica.update import Instant, NodeId, count_updates
+from scuttled.replica.update import Instant, NodeId
 
 # Small messages that may wait. A peer that causes more is flooding this node.
 OUTBOX_MAX = 64
@@ -78,7 +78,7 @@ RESPONSE_BYTES_MAX = 512 << 10
 # Bytes drawn for one write. It bounds how long other links wait.
 DRAW_BYTES = 64 << 10
 # Updates that are merged in one step. With a million keys, an overwrite takes 5 us.
-STEP_UPDATES = 256
+STEP_UPDATES = 512
 # Seconds without a byte from the peer after which the link is closed.
 SILENCE_S = 10.0
 # Seconds that the handshake may take, from the start of the connection.
@@ -541,10 +541,14 @@ class Link(LinkState):
 def _in_steps(messages: Iterator[Message]) -> Iterator[Message]:
     """Yield the messages, with several small DELTAs in place of a large one."""
     for message in messages:
-        if isinstance(message, Delta) and count_updates(message.runs) > STEP_UPDATES:
-            yield from message.split(STEP_UPDATES)
-        else:
-            yield message
+        if isinstance(message, Delta):
+            updates = 0
+            for _, records in message.runs:
+                updates += len(records)
+            if updates > STEP_UPDATES:
+                yield from message.split(STEP_UPDATES)
+                continue
+        yield message
 
 
 def _response_bytes(response: Response) -> int:

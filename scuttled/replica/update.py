@@ -91,10 +91,6 @@ def outranks(record: bytes, source: Source, other: bytes, other_source: Source) 
     return source > other_source or (source == other_source and record > other)
 
 
-def count_updates(runs: Sequence[Run]) -> int:
-    return sum([len(records) for _, records in runs])
-
-
 def make_source(node_id: NodeId, life: int) -> Source:
     """Return the source of one life of a node."""
     return Source(node_id + life.to_bytes(4, "big"))
