@@ -8,7 +8,7 @@
               offsets: of the positions from the first one; nil if none is left out
               sources: one for each, or the only one there is
 
-A row of its own costs SQLite twenty times as much as the update in it. So updates that come in
+A separate row costs SQLite twenty times as much as the update in it. So updates that come in
 bulk (a catch-up, a load, a whole state) are written in blocks, as a log-structured store does it.
 A block never changes. Once half of it is holes, the rest is written again and the block is
 deleted.
@@ -46,7 +46,7 @@ END = 1 << PLACE_BITS  # above all positions
 
 
 def split_by_size(updates: Updates) -> Iterator[Updates]:
-    """Split updates into stretches, each of which fits into a block or is too short for one."""
+    """Split updates into parts. Each fits into a block, or is too short for one."""
     size = len(updates.records)
     if size < BLOCK_MIN or sum(map(len, updates.records)) <= BLOCK_BYTES_MAX:
         yield updates
