@@ -77,7 +77,7 @@ def watchers(fleet, size):
 
         def all_have_the_last():
             for stream in list(waiting):
-                rows = map(ChangeRow.of, stream.poll())
+                rows = [ChangeRow.of(row) for part in iter(stream.poll, []) for row in part]
                 if any((row.key, row.value) == ("last", b"1") for row in rows):
                     waiting.remove(stream)
             return not waiting
