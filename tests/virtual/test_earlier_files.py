@@ -13,11 +13,19 @@ from pathlib import Path
 import pytest
 from support.virtual_fleet import EPOCH_MS, VirtualMachine
 
-from scuttled import Counter, Doc, Events, Log, Map, Sequence, Set, Value, load, signing_author
+from scuttled import Map, StateDirectory, load, signing_author
 from scuttled.config import config
 from scuttled.environment import Environment
+from scuttled.models.registry import MODELS
 
 RELEASES = sorted((Path(__file__).parent / "earlier").glob("*.tar.xz"))
+# The archives of the first two releases have no cursor of `watch`, and no directory of a program.
+since_the_journal = pytest.mark.parametrize(
+    "files",
+    [path for path in RELEASES if not path.name.startswith(("10a7e38", "89d92e9"))],
+    ids=lambda path: path.name.partition(".")[0],
+    indirect=True,
+)
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name.partition(".")[0])
@@ -69,6 +77,33 @@ def test_a_state_directory_is_taken_over_whole(fleet, files, name):
     assert events.count("\n") == 1
 
 
+@since_the_journal
+@pytest.mark.parametrize("name", ["clean", "killed"])
+def test_a_watch_resumes_at_its_cursor_file(fleet, files, name):
+    daemon = started(fleet, files / name)
+    changes = daemon.text("watch", "--cursor-file", str(files / f"{name}.watch"), "--for", "1s")
+    assert changes.startswith("set\tlater\tbehind the cursor")
+    assert changes.count("\n") == 1
+
+
+@since_the_journal
+def test_the_killed_state_has_writes_that_are_only_in_its_journal(files):
+    def holding(pattern):
+        return any(b"behind the cursor" in path.read_bytes() for path in files.glob(pattern))
+
+    assert holding("killed/journal.*")
+    assert not holding("killed/scuttled.db*")
+
+
+@since_the_journal
+@pytest.mark.parametrize("name", ["closed", "unclosed"])
+def test_the_directory_of_a_program_is_taken_over_whole(files, name):
+    author_id, values = json.loads((files / "programs" / f"{name}.json").read_text())
+    with StateDirectory(files / "programs" / name) as state:
+        assert state.author.node_id.hex() == author_id
+        assert {kind: state.open(MODELS[kind], kind).to_json() for kind in values} == values
+
+
 def test_a_signed_state_is_taken_over(fleet, files, monkeypatch):
     real = staticmethod(Environment.make_keyring)
     monkeypatch.setattr(VirtualMachine, "make_keyring", real)
@@ -91,15 +126,11 @@ def test_an_export_is_imported_whole(daemon, files):
 @pytest.mark.filterwarnings("ignore::scuttled.UncheckedFile")  # of the oldest release
 def test_saved_models_and_a_configuration_are_read(files):
     saved = files / "saved"
-    kinds = {
-        **{"map": Map, "doc": Doc, "set": Set, "value": Value, "log": Log, "empty": Map},
-        **{"counter": Counter, "sequence": Sequence, "events": Events, "signed": Map},
-    }
     for name, value in json.loads((saved / "json").read_text()).items():
         author = None
         if name == "signed":
             author = signing_author(b"\2" * 32, trust=[signing_author(b"\1" * 32).node_id.hex()])
-        model = kinds[name]("sg" if author else "x", author)
+        model = MODELS.get(name, Map)("sg" if author else "x", author)
         load(model, saved / name)
         assert json.loads(json.dumps(model.to_json())) == value, name
     loaded = config.load({"HOME": "/root"}, file=str(files / "scuttled.toml"))

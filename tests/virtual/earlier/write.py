@@ -61,6 +61,8 @@ def fill(client):
         client.request("model_create", model=f"a.{data_type}", type=data_type)
         for operation, *args in calls:
             client.request("call", model=f"a.{data_type}", operation=operation, args=args)
+    client.request("model_create", model="kept", type="log", keep_ms=3_000_000_000_000)
+    client.request("call", model="kept", operation="append", args=["for long"])
     client.request("emit", name="earlier", kind="text", value=b"before the cursor")
 
 
@@ -83,10 +85,14 @@ def write_states(home):
         with Client.connect([daemon.at[1]]) as client:
             fill(client)
             daemon("on", "--cursor-file", str(home / f"{name}.on"), "--for", "2s")
-            client.request("emit", name="later", kind="text", value=b"behind the cursor")
+            daemon("watch", "--snapshot", "--cursor-file", str(home / f"{name}.watch"), "--for=2s")
             client.request("join", addresses=["127.0.0.1:9"], save=True)
+            # The kill follows at once, so that these are only in the journal.
+            client.request("emit", name="later", kind="text", value=b"behind the cursor")
+            client.request("set", key="later", kind="text", value=b"behind the cursor")
             (home / f"{name}.json").write_text(json.dumps(rows_of(client)))
-        (home / f"{name}.ndjson").write_bytes(daemon("export", "--all-models"))
+        if number == signal.SIGTERM:
+            (home / f"{name}.ndjson").write_bytes(daemon("export", "--all-models"))
         daemon.end(number)
     daemon = Daemon(home, "signs", "--sign")
     daemon("set", "k", "signed")
@@ -108,17 +114,33 @@ def write_models(saved):
     (saved / "json").write_text(json.dumps({**values, "signed": signed.to_json()}))
 
 
+def write_programs(home):
+    """The state directories of a program that has ended, and of one that has only saved."""
+    for name in ("closed", "unclosed"):
+        state = scuttled.StateDirectory(home / "programs" / name)
+        values = {}
+        for data_type, calls in {"map": [("set", "k", {"v": 1})], **CALLS}.items():
+            model = state.open(getattr(scuttled, data_type.capitalize()), data_type)
+            for operation, *args in calls:
+                getattr(model, operation)(*args)
+            values[data_type] = model.to_json()
+        (home / "programs" / f"{name}.json").write_text(json.dumps([model.id, values]))
+        state.close() if name == "closed" else state.save()
+
+
 def main(archive):
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory)
         write_states(home)
         write_models(home / "saved")
+        write_programs(home)
         text = subprocess.run([*COMMAND, "config", "init"], check=True, capture_output=True).stdout
         text = text.replace(b'\nname = ""', b'\nname = "cfgnode"').replace(b'"info"', b'"debug"')
         (home / "scuttled.toml").write_bytes(text)
         with tarfile.open(archive, "w:xz") as file:
             for path in sorted(home.rglob("*")):
-                if path.is_file() and not path.name.endswith(("-shm", "lock")):
+                # A lock that is not empty is the mark of an unclean end.
+                if path.is_file() and not path.name.endswith("-shm"):
                     file.add(path, path.relative_to(home))
 
 
