@@ -42,14 +42,13 @@ def replacing(
     unfinished: str | os.PathLike[str] = "",
     *,
     mode: int | None = None,
-    durable: bool = True,
 ) -> Iterator[BinaryIO]:
     """Yield a file that replaces the one at `path` when the block ends without an error.
 
     Until then its name is `unfinished`, by default that of `temporary_path`, which only one writer
-    may use at a time. After an error that file is removed, and `path` is unchanged. With `durable`,
-    the content is on disk before the old file is replaced; see also `sync_folder`. If `path` is a
-    mount, see `put_in_place`.
+    may use at a time. After an error that file is removed, and `path` is unchanged. The content is
+    on disk before the old file is replaced; see also `sync_folder`. If `path` is a mount, see
+    `put_in_place`.
 
     Without a `mode`, the file keeps the owner, group and mode of the one that it replaces. If there
     is none, only its owner may read it, since most of these files hold keys and values.
@@ -65,8 +64,7 @@ def replacing(
                 copy_permissions(path, file.fileno())
             yield file
             file.flush()
-            if durable:
-                os.fsync(file.fileno())
+            os.fsync(file.fileno())
         put_in_place(unfinished, path)
     except BaseException:
         with suppress(OSError):  # it could not be created

@@ -13,7 +13,7 @@ from itertools import chain
 from typing import IO, TYPE_CHECKING, BinaryIO
 
 from scuttled.errors import CantCreate, DataError, NoInput, ScuttledError, StorageError
-from scuttled.whole_file import replacing
+from scuttled.whole_file import replacing, sync_folder
 
 if TYPE_CHECKING:
     from select import poll
@@ -190,11 +190,11 @@ def writing(path: str) -> Iterator[None]:
 
 
 @contextmanager
-def open_atomically(path: str, *, durable: bool = True) -> Iterator[BinaryIO]:
+def open_atomically(path: str) -> Iterator[BinaryIO]:
     """Open a file to write atomically: it appears at `path` if the block ends without an error.
 
-    An existing pipe or device (/dev/stdout) is written to directly. With `durable`, the new file is
-    on disk before it replaces the old one. Raises CantCreate, StorageError.
+    An existing pipe or device (/dev/stdout) is written to directly. A file is on disk when the
+    block has ended. Raises CantCreate, StorageError.
     """
     path = os.path.realpath(path)
     error_type: type[ScuttledError] = CantCreate
@@ -204,10 +204,12 @@ def open_atomically(path: str, *, durable: bool = True) -> Iterator[BinaryIO]:
                 descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
                 file: BinaryIO = stack.enter_context(os.fdopen(descriptor, "wb"))
             else:
-                file = stack.enter_context(replacing(path, _temporary_path(path), durable=durable))
+                file = stack.enter_context(replacing(path, _temporary_path(path)))
             error_type = StorageError
             yield file
             file.flush()
+        with suppress(OSError):  # the folder may be unreadable, or that of a device
+            sync_folder(os.path.dirname(path))
     except OSError as error:
         if error.errno == errno.EPIPE:
             raise

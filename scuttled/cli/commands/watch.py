@@ -162,6 +162,8 @@ def on(
     With -- CMD it runs CMD for each event, one at a time, with the payload on standard input and
     the name in SCUTTLED_KEY.
 
+    If the cursor file is empty, --from-now skips the events that are older than the file.
+
     Examples:
         scuttled on deployed
         scuttled on deployed backup -j
@@ -184,6 +186,10 @@ def on(
     start = cursor_file.read() if path or everything else after
     position = cursor_file.position(start or "")
     follower = _Follower(settings, options, cursor_file, position, noun="event")
+    if from_now and path and not start:
+        # The file is from mktemp, from an older version that saw no event, or was emptied by a
+        # power cut. In each case, the listener was there when the file was written.
+        follower.past_ms = 1000 * os.path.getmtime(path)
 
     def open_stream(client: Client) -> Stream:
         cursor = follower.cursor_at(follower.position) or start
@@ -207,7 +213,7 @@ _CURSOR_BYTES_MAX = 64 << 20  # a clock has a time for each source of each model
 
 
 class CursorFile:
-    """File with the cursor of the last change that was handled, always replaced as a whole.
+    """File with the cursor of the last change that was handled, replaced as a whole and synced.
 
         9f3ac21b44d0e713.1.3610a686:default=12
         crc32=5d0a9c1e
@@ -270,7 +276,7 @@ class CursorFile:
         if self.path is not None:
             checksum = _checksum_line(cursor.encode("utf-8", "surrogateescape")).decode()
             text = f"{cursor}\n{checksum}\n" if cursor else ""
-            with files.open_atomically(self.path, durable=False) as file:
+            with files.open_atomically(self.path) as file:
                 file.write(text.encode("utf-8", "surrogateescape"))
             self._saved = cursor
 
@@ -318,6 +324,7 @@ class _Follower:
         self.form = settings.form
         self.limit = 1 if options["once"] else options["number"]
         self.handled = 0  # changes that were handled, without rows about the stream itself
+        self.past_ms = 0.0  # the stream begins with its first row that is not older
         self.has_begun = False  # True once the first row is being handled
         self.exit_code = 0  # exit code of the last run of CMD
         self.save_failed = False  # True while the cursor could not be saved
@@ -375,7 +382,8 @@ class _Follower:
             position = position.after(row)
             if number == len(part.rows):  # the clock of a part holds only after its last row
                 position = position.covering(part.clock)
-            if is_start:  # the row only provides the cursor
+            is_past = not self.has_begun and 0 < (row.time_ms or 0) < int(self.past_ms)
+            if is_start or is_past:  # the row only provides the cursor
                 self.position = position
                 continue
             if not self.has_begun:

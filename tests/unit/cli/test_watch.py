@@ -100,6 +100,28 @@ def test_a_new_cursor_file_has_a_cursor_as_soon_as_it_exists(
     assert saved == ["c5", "c1"]
 
 
+def test_a_cursor_is_synced_before_it_replaces_the_file_and_the_folder_after(tmp_path, monkeypatch):
+    file, synced = tmp_path / "cursor", []
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append((os.fstat(fd).st_ino, file.exists())))
+    CursorFile(str(file)).save("c1")
+    assert synced == [(file.stat().st_ino, False), (tmp_path.stat().st_ino, True)]
+
+
+@pytest.mark.parametrize(("options", "expected"), [(["--from-now"], "c3"), ([], "c2")])
+def test_from_now_skips_events_that_are_older_than_an_empty_cursor_file(
+    daemon, scuttled, tmp_path, options, expected
+):
+    """An old event that arrives after a new one is late, and is handled."""
+    file = tmp_path / "cursor"
+    file.touch()
+    os.utime(file, (2, 2))
+    times = enumerate([1999, 2000, 1000], 1)
+    rows = [["event", *row(number)[1:-1], time_ms] for number, time_ms in times]
+    daemon.answers["on"] = lambda request: [{"rows": rows}]
+    scuttled("on", "-n", "2", "--cursor-file", str(file), *options)
+    assert CursorFile(str(file)).read() == expected
+
+
 def test_only_the_last_json_cursor_of_a_frame_has_the_clock(daemon, scuttled):
     daemon.answers["watch"] = lambda request: [{"rows": [row(1), row(2)], "clock": CLOCKS}]
     one, two = scuttled("watch", "-j", "-n", "2").objects
