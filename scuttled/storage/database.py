@@ -2,6 +2,12 @@
 
 A load returns the state of a single moment, and checks every row. Positions only rise, so new rows
 are added at the end of a model's part of the B-tree.
+
+SQLite applies any write-ahead log that it finds beside a database, also the log of another one. So
+each transaction writes a stamp into the header on page 1, as `application_id`. Its low half is a
+hash of the transaction, and its high half identifies the header before. A log belongs to a file if
+it begins after the header of that file, or contains it. A copy by `sqlite3 .backup` has the stamp
+of its original, but SQLite restarts its `schema_version` at 1. Ours is above ORIGINAL.
 """
 
 import os
@@ -9,6 +15,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from struct import Struct, iter_unpack
+from zlib import crc32
 
 from scuttled.replica.checkpoint import Batch, SavedModel
 from scuttled.replica.storage_cursor import Marks
@@ -22,6 +30,14 @@ CACHE_KIB = 2048
 UNUSED_MIN = 1000
 BUSY_TIMEOUT_MS = 5000  # how long to wait for other programs that have locked the database
 PAGES_MAX = 1_073_741_823  # SQLite's own limit
+ORIGINAL = 1 << 30
+
+# Of SQLite's file formats.
+_SQLITE = b"SQLite format 3\0"
+_PAGE_SIZES = [512 << n for n in range(8)]
+_HEADER = Struct(">18xB21xI24xi")  # 2 in WAL mode, schema_version, application_id
+_LOG_HEADER = Struct(">I4xI4x8sII")  # magic number, size of a page, salts, checksums
+_LOG_FRAME = Struct(">II8sII")  # number of the page, not 0 in a commit, salts, checksums
 
 # Key in meta: how many rows the small tables had at a clean stop, or "" while a daemon runs.
 COUNTED = "counted"
@@ -39,7 +55,9 @@ class Database:
     def __init__(self, path: Path, sync: str) -> None:
         self.path = path
         # A transaction has to be on disk, since the journal files that it covers are deleted next.
-        self._level = "off" if sync == "off" else "full"
+        # SQLite's "normal" syncs only checkpoints. Without that, a power cut could leave a mix of
+        # old and new pages, in which every row has a valid checksum.
+        self._level = "normal" if sync == "off" else "full"
         self._files = (str(path), f"{os.path.realpath(path)}-wal")  # beside the target of a link
         # Size of the write-ahead log, and of both files, when they were last measured.
         self.wal_bytes = 0
@@ -139,7 +157,7 @@ class Database:
                 unused.difference_update(saved.sources, saved.clock, saved.floor)
                 yield saved
         if len(unused) >= UNUSED_MIN:
-            with suppress(sqlite3.Error), self._transaction():  # if the disk fails, they stay
+            with suppress(sqlite3.Error), self._transaction({}):  # if the disk fails, they stay
                 db.executemany("DELETE FROM sources WHERE source = ?", [(s,) for s in unused])
 
     # --- saving ---
@@ -150,7 +168,7 @@ class Database:
         It is on disk when this returns, unless `sync` is off: the journal of it is deleted next.
         If another program has locked the database, waits for BUSY_TIMEOUT_MS, then raises Locked.
         """
-        with disk_errors(self.path, "can't write"), self._transaction():
+        with disk_errors(self.path, "can't write"), self._transaction(meta):
             for model in batch.models:
                 (number,) = self.db.execute(
                     "SELECT coalesce((SELECT id FROM models WHERE name = ?), "
@@ -163,7 +181,6 @@ class Database:
                 ModelTables(self.db, self.path, number, model.name).write(model)
                 if model.marks is not None:
                     self._note({MARKS + model.name: " ".join(map(str, model.marks))})
-            self._note(meta)
         self.check_files()
 
     def note(self, meta: Meta) -> None:
@@ -173,8 +190,8 @@ class Database:
         update that a power cut may lose. Otherwise the next start would assume a clean stop, and
         continue as a source that has forgotten something (I5).
         """
-        with disk_errors(self.path, "can't write"), self._synced(), self._transaction():
-            self._note(meta)
+        with disk_errors(self.path, "can't write"), self._synced(), self._transaction(meta):
+            pass
 
     def sizes(self) -> tuple[int, int]:
         """Return the size of all used pages, and that of all free pages."""
@@ -214,9 +231,17 @@ class Database:
         self.db.executemany("INSERT OR REPLACE INTO meta VALUES(?, ?, ?)", rows)
 
     @contextmanager
-    def _transaction(self) -> Iterator[None]:
+    def _transaction(self, meta: Meta) -> Iterator[None]:
+        """Save `meta`, a new stamp, and what the block writes."""
         self.db.execute("BEGIN IMMEDIATE")
         try:
+            is_original = _scalar(self.db, "PRAGMA schema_version") >= ORIGINAL
+            if not is_original:
+                self.db.execute(f"PRAGMA schema_version = {ORIGINAL}")
+            before = _scalar(self.db, "PRAGMA application_id")
+            stamp = _successor(before, is_original) | crc32(repr((before, meta)).encode()) & 0xFFFF
+            self.db.execute(f"PRAGMA application_id = {stamp}")
+            self._note(meta)
             yield
             self.db.execute("COMMIT")
         except BaseException:
@@ -263,8 +288,7 @@ class Database:
         try:
             with disk_errors(self.path, "can't close"), self._synced():
                 if meta:
-                    with self._transaction():
-                        self._note({**meta, COUNTED: ""})  # its own row counts, too
+                    with self._transaction({**meta, COUNTED: ""}):  # its own row counts, too
                         self._note({COUNTED: self._counts()})
                 self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         finally:
@@ -274,6 +298,60 @@ class Database:
         """Close the database, whatever state it is in."""
         with suppress(sqlite3.Error):  # it is damaged, or the disk fails; either was reported
             self.db.close()
+
+
+def _successor(stamp: int, is_original: bool) -> int:
+    """Return the high half of the stamp that follows a header."""
+    return crc32(repr((stamp, is_original)).encode()) >> 17 << 16
+
+
+def _stamp_of(page: bytes) -> tuple[int, bool]:
+    mode, schema_version, stamp = _HEADER.unpack_from(page)
+    return stamp, mode == 2 and schema_version >= ORIGINAL
+
+
+def has_foreign_log(path: Path) -> bool:
+    """Return True if the write-ahead log beside a database was not written for this very file.
+
+    Call it before SQLite opens the files, which mixes them for good. It is False for logs of
+    schema 4, which may lack page 1. Raises StorageError.
+    """
+    log = Path(f"{os.path.realpath(path)}-wal")
+    with disk_errors(path, "can't read"):
+        if not log.is_file() or log.stat().st_size <= _LOG_HEADER.size:
+            return False
+        header = b""
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            header = file.read(_HEADER.size)
+        if len(header) < _HEADER.size or not header.startswith(_SQLITE):  # SQLite deletes that log
+            raise Damaged("can't read", path, "it is missing or no database, but has a log")
+        own = _stamp_of(header)
+        for number, stamp in enumerate(_stamps_in_log(log, verify=False)):
+            if stamp == own or (number == 0 and stamp[0] & ~0xFFFF == _successor(*own)):
+                return False
+        # A power cut may have torn the first transaction. SQLite then ignores the whole log.
+        return any(_stamps_in_log(log, verify=True))
+
+
+def _stamps_in_log(log: Path, *, verify: bool) -> Iterator[tuple[int, bool]]:
+    """Yield the stamps that a log has committed. To `verify` its checksums is slow."""
+    with log.open("rb") as file:
+        magic, page_size, salts, one, two = _LOG_HEADER.unpack(file.read(_LOG_HEADER.size))
+        size = _LOG_FRAME.size + page_size
+        stamp = None
+        while page_size in _PAGE_SIZES and len(frame := file.read(size)) == size:
+            number, is_commit, frame_salts, *checksums = _LOG_FRAME.unpack_from(frame)
+            page = frame[_LOG_FRAME.size :]
+            if verify:
+                for x, y in iter_unpack(">II" if magic & 1 else "<II", frame[:8] + page):
+                    one = (one + x + two) & 0xFFFFFFFF
+                    two = (two + y + one) & 0xFFFFFFFF
+            if frame_salts != salts or (verify and checksums != [one, two]):
+                return
+            if number == 1:
+                stamp = _stamp_of(page)
+            if is_commit and stamp:
+                yield stamp
 
 
 def _scalar(db: sqlite3.Connection, statement: str) -> int:

@@ -212,18 +212,31 @@ class Directory:
 
     # --- a damaged database ---
 
-    def set_aside(self, now_ms: int) -> Path | None:
-        """Rename the database and its companions, without overwriting anything.
-
-        Returns the new path, or None if there was no database.
-        """
+    def _aside(self, path: Path, now_ms: int) -> Path:
+        """Return an unused name for a database and its companions."""
         timestamp = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
-        path = self.path / FILE
         number = 1
         aside = path.with_name(f"{FILE}.damaged-{timestamp}")
         while any(os.path.lexists(f"{aside}{suffix}") for suffix in COMPANIONS):
             number += 1
             aside = path.with_name(f"{FILE}.damaged-{timestamp}.{number}")
+        return aside
+
+    def set_log_aside(self, now_ms: int) -> str:
+        """Rename the write-ahead log alone, and return its new path."""
+        path = (self.path / FILE).resolve()  # the log is beside the target of a link
+        aside = f"{self._aside(path, now_ms)}-wal"
+        with disk_errors(path, "can't set aside the log of"):
+            os.rename(f"{path}-wal", aside)
+        return aside
+
+    def set_aside(self, now_ms: int) -> Path | None:
+        """Rename the database and its companions, without overwriting anything.
+
+        Returns the new path, or None if there was no database.
+        """
+        path = self.path / FILE
+        aside = self._aside(path, now_ms)
         renamed = False
         with disk_errors(path, "can't set aside"):
             # The database is first. Without its log it would be an older one, which the next start

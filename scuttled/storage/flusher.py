@@ -144,7 +144,8 @@ class Flusher:
             # After an fsync the worker rings: the event loop never waits for one.
             self._wait_s = 0.0 if self.storage.sync == "full" else JOURNAL_WAIT_S
             journal = self.storage.journal
-            self._worker.start(partial(journal.append, journal.encode(self._batch), self._file))
+            frames = journal.encode(self._batch, self._file)
+            self._worker.start(partial(journal.append, frames, self._file))
         return True
 
     def _journal_is_idle(self) -> bool:
@@ -315,6 +316,7 @@ class Flusher:
         if now.mono_s - self._replaced_at_s < REPLACE_INTERVAL_S:
             await self._handle_failure(damage)
             return
+        self._journal_fails = True  # it continues the old database
         life = another_life(author.life, self.rng.getrandbits)
         identity = Identity(author.node_id, life, author.hlc.last)
         try:

@@ -3,14 +3,15 @@
 The database is written about once a second, in one large transaction. Until then, updates are kept
 in files that only grow at their end, which takes a few microseconds and no lock:
 
-    journal.7   frame frame frame ...      frame:  head, crc32(head), content
-    journal.8   frame ...                  head:   length, number, crc32(content)
+    journal.7   MAGIC frame frame ...      frame:  head, crc32(head), content
+    journal.8   MAGIC frame ...            head:   length, number, crc32(content)
 
 A frame holds new updates as they lie in the logs of their models, and what has risen in the clocks.
 All frames of a batch count, or none: the first field says whether another one follows. Frames are
 numbered through all files.
 
-    content:  msgpack [more, hlc, [[model, type, times, marks, runs], ...]]
+    content:  msgpack [more, hlc, [[model, type, times, marks, runs], ...], origin]
+    origin:   [start, transaction, number of this file, file of the batch before]
     run:      [first position, nil or all positions if some are left out, sources, records]
 
 In the step of the event loop in which the database's next transaction is gathered, a new file
@@ -18,19 +19,22 @@ begins. The transaction names it, and the files before it are deleted afterwards
 database, then reads the files from there on. Updates that are in both are distinguished by their
 position in the log.
 
-A process that is killed, or a full disk, leaves an incomplete frame at the end of a file. It was
-never acknowledged, and is ignored. Anything else that does not fit is damage, or the work of a
-power cut. Then all that follows is ignored as well: the clocks in it could cover updates that are
-missing.
+A batch has only what is new, so its clocks cover updates that were saved elsewhere. It therefore
+counts only if the database has the transaction that it names, and if the batch before it counts or
+is in the database. These two rules reject files of another database, or of another time, and all
+that follows a gap. Files of schema 4 have neither MAGIC nor origins.
+
+A kill, a full disk or a failed sync leaves a batch at the end of a file that was never
+acknowledged. The next batch names the one before that, so the remains are skipped in any condition.
 """
 
 import os
 import shutil
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain
+from errno import ENOSPC
+from itertools import chain, count
 from pathlib import Path
 from struct import Struct
 from typing import NamedTuple
@@ -46,6 +50,7 @@ from scuttled.storage.errors import disk_error, disk_errors
 from scuttled.storage.model_tables import split_by_size
 from scuttled.whole_file import sync_folder
 
+MAGIC = b"journal2"  # distinguishes a file without frames from one that has lost its content
 FRAME_BYTES = 1 << 20  # a batch with more records has several frames
 NUMBERS = 1 << 32  # the number after the last one is 0 again
 
@@ -65,26 +70,58 @@ class Frame(NamedTuple):
     updates: list[Updates]
 
 
+class Transaction(NamedTuple):
+    """A transaction of the database. Those of schema 4 all have the default."""
+
+    start: int = 0  # a random number for each start of a daemon
+    number: int = 0  # rises with each transaction
+
+
+class Place(NamedTuple):
+    """Where a batch ends."""
+
+    file: int = -1
+    next_frame: int = 0
+
+
 class JournalContents(NamedTuple):
     """What the journal holds at a start."""
 
     frames: list[Frame]
+    end: Place  # of the last batch that counts
     next_file: int
-    next_frame: int
-    damage: str  # what is wrong with the last file before `next_file`; "" if all are intact
-    good_bytes: int = 0  # how much of a damaged file counts
+    starts: set[int]  # those that the database has to know for as long as these files exist
+    damage: str  # names files that are missing or don't fit; "" if there are none
+    unfit: dict[int, bool]  # files that don't fit; True if a part of the file counts
 
 
 def journal_path(folder: Path, file: int) -> Path:
     return folder / f"{JOURNAL}{file}"
 
 
-def set_journal_aside(folder: Path) -> None:
-    """Rename all files to `journal.N.damaged`. Raises StorageError."""
+def set_journal_aside(folder: Path, unfit: Mapping[int, bool] | None = None) -> None:
+    """Keep the `unfit` files, or all, as `journal.N.damaged`. Raises StorageError.
+
+    A file that counts in part keeps its old name, too. No earlier file is overwritten.
+    """
     for file in _files(folder):
+        if unfit is not None and file not in unfit:
+            continue
         path = journal_path(folder, file)
+        names = (f"{path}.damaged" + (f".{n}" if n > 1 else "") for n in count(1))
+        aside = next(name for name in names if not os.path.lexists(name))
         with disk_errors(path, "can't set aside"):
-            path.rename(f"{path}.damaged")
+            if unfit and unfit[file]:
+                try:
+                    os.link(path, aside)  # needs no space
+                except OSError:  # the file system has no links
+                    shutil.copy(path, aside)
+            else:
+                path.rename(aside)
+
+
+def _frame_bytes(folder: Path, file: int) -> int:
+    return max(journal_path(folder, file).stat().st_size - len(MAGIC), 0)
 
 
 def _files(folder: Path) -> list[int]:
@@ -95,30 +132,37 @@ def _files(folder: Path) -> list[int]:
 class Journal:
     """The files of one state directory. One thread may use it at a time."""
 
-    def __init__(self, folder: Path, number: int, *, sync: bool) -> None:
-        """`number` is that of the next frame. With `sync`, all is on disk when `append` returns."""
+    def __init__(self, folder: Path, end: Place, *, sync: bool) -> None:
+        """Continue after `end`. With `sync`, all is on disk when `append` returns."""
         self._folder = folder
-        self._number = number
+        self._last_file, self._number = end
         self._sync = sync
+        # The latest transaction that has succeeded. New batches omit what it has saved.
+        self.transaction = Transaction()
         self.file = -1  # number of the open file, or of the last one
-        self.bytes = sum(journal_path(folder, file).stat().st_size for file in _files(folder))
+        self.measure()
         self._descriptor = -1
         self._path = folder  # of the open file
         self._pack = msgpack.Packer().pack
 
-    def encode(self, batch: Batch) -> Iterator[bytes]:
-        """Return the frames of a batch, for the next `append`.
+    def measure(self) -> None:
+        """Set `bytes` to the size of all frames."""
+        with disk_errors(self._folder, "can't look at"):
+            self.bytes = sum(_frame_bytes(self._folder, file) for file in _files(self._folder))
+
+    def encode(self, batch: Batch, file: int) -> Iterator[bytes]:
+        """Return the frames of a batch, for the next `append`, which has to name the same file.
 
         The first one is made at once, and the others when they are written. So a small batch costs
         the thread of the journal little more than its system call: the caches of its processor are
         cold. A large batch costs the caller one frame.
         """
-        frames = self._frames(batch)
+        frames = self._frames(batch, (*self.transaction, file, self._last_file))
         return chain((next(frames),), frames)
 
-    def _frames(self, batch: Batch) -> Iterator[bytes]:
+    def _frames(self, batch: Batch, origin: tuple[int, ...]) -> Iterator[bytes]:
         for number, fields in enumerate(_contents(batch), self._number):
-            content = self._pack(fields)
+            content = self._pack((*fields, origin))
             head = _HEAD.pack(len(content), number % NUMBERS, crc32(content))
             yield b"".join((head, _CHECK.pack(crc32(head)), content))
 
@@ -128,26 +172,48 @@ class Journal:
         After a StorageError nothing of it counts. If the file is open by then, it may end with a
         part of it, so what comes next has to go to another file.
         """
-        count = 0
+        number = self._number
         try:
             if file != self.file:
                 self._begin(file)
             for frame in frames:
                 self._write(frame)
-                count += 1
+                number += 1
             if self._sync:
                 os.fdatasync(self._descriptor)
         except OSError as error:
             raise disk_error(self._path, "can't write", error) from error
-        self._number += count
+        self._last_file, self._number = file, number
+
+    def create(self, file: int) -> None:
+        """Make sure that a file exists. Any thread may call it. Raises StorageError."""
+        with disk_errors(journal_path(self._folder, file), "can't write"):
+            descriptor = self._open(file)
+            try:
+                if self._sync:
+                    os.fsync(descriptor)
+                    sync_folder(self._folder)
+            finally:
+                os.close(descriptor)
+
+    def _open(self, file: int) -> int:
+        """Open a file at its end. Two threads may do so at once: they write the same bytes."""
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
+        descriptor = os.open(journal_path(self._folder, file), flags, 0o600)
+        try:
+            if os.write(descriptor, MAGIC) < len(MAGIC):
+                raise OSError(ENOSPC, os.strerror(ENOSPC))
+            os.lseek(descriptor, 0, os.SEEK_END)
+        except OSError:
+            os.close(descriptor)
+            raise
+        return descriptor
 
     def _begin(self, file: int) -> None:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
-        path = journal_path(self._folder, file)
-        descriptor = os.open(path, flags, 0o600)
+        descriptor = self._open(file)
         self.close()
         self._descriptor = descriptor
-        self._path = path
+        self._path = journal_path(self._folder, file)
         self.file = file
         if self._sync:
             sync_folder(self._folder)
@@ -164,8 +230,9 @@ class Journal:
             for number in _files(self._folder):
                 if number < file:
                     path = journal_path(self._folder, number)
-                    size = path.stat().st_size
-                    os.truncate(path, 0)  # the last one may still be open, and keep its space
+                    size = _frame_bytes(self._folder, number)
+                    if number == self.file:  # it is still open, and would keep its space
+                        os.truncate(path, 0)
                     path.unlink()
                     self.bytes -= size  # in one step, since `append` may run in another thread
 
@@ -198,101 +265,122 @@ def _contents(batch: Batch) -> Iterator[tuple[object, ...]]:
     yield False, batch.hlc, models
 
 
-def _parse(content: bytes) -> tuple[bool, list[Frame]]:
-    """Return whether the batch goes on, and the frame's part for each model."""
-    more, hlc, models = msgpack.unpackb(content)
-    return more, [
-        Frame(
-            hlc,
-            model,
-            data_type,
-            [(Source(source), time) for source, time in times],
-            None if marks is None else Marks(*marks),
-            [
-                Updates(listed or range(first, first + len(records)), sources, records)
-                for first, listed, sources, records in runs
-            ],
-        )
-        for model, data_type, times, marks, runs in models
-    ]
+def _parse(content: bytes) -> tuple[bool, list[int], list[Frame]]:
+    """Return whether the batch goes on, its origin or [], and the frame's part for each model."""
+    more, hlc, models, *origin = msgpack.unpackb(content)
+    return (
+        more,
+        origin[0] if origin else [],
+        [
+            Frame(
+                hlc,
+                model,
+                data_type,
+                [(Source(source), time) for source, time in times],
+                None if marks is None else Marks(*marks),
+                [
+                    Updates(listed or range(first, first + len(records)), sources, records)
+                    for first, listed, sources, records in runs
+                ],
+            )
+            for model, data_type, times, marks, runs in models
+        ],
+    )
 
 
-def read_journal(folder: Path, first: int) -> JournalContents:
-    """Return all complete batches in the files from number `first` on. Raises StorageError.
+class _SavedBatch(NamedTuple):
+    origin: list[int]
+    first_frame: int
+    next_frame: int
+    frames: list[Frame]
 
-    All after damage is ignored. The caller has to record that updates may be lost, and then call
-    `cut_off_damage`.
-    """
+
+def _read_batches(path: Path) -> tuple[list[_SavedBatch], bool]:
+    """Return the complete batches of a file, and False if it is empty or damage follows them."""
+    with disk_errors(path, "can't read"), path.open("rb") as file:
+        data = file.read()
+        # After a kill it may be in memory only, but the node will report it as saved.
+        os.fsync(file.fileno())
+    batches: list[_SavedBatch] = []
     frames: list[Frame] = []
-    files = [file for file in _files(folder) if file >= first]
-    number = -1  # of the next frame; the first one may have any
-    for expected, file in enumerate(files, first):
-        path = journal_path(folder, expected)
-        good_bytes = 0
-        if file == expected:
-            with disk_errors(path, "can't read"):
-                data = path.read_bytes()
-            number, good_bytes, is_intact = _read_batches(data, number, frames)
-            if is_intact:
-                continue
-        damage = f"{path} is damaged or missing"
-        return JournalContents(frames, expected + 1, max(number, 0), damage, good_bytes)
-    return JournalContents(frames, first + len(files), max(number, 0), "")
-
-
-def cut_off_damage(folder: Path, contents: JournalContents) -> None:
-    """Keep only what `contents` holds, so that new files can follow. Raises StorageError.
-
-    The rest stays in `journal.N.damaged` for a person to look at. Until the last step, the next
-    start finds the damage again.
-    """
-    if not contents.damage:
-        return
-    damaged = contents.next_file - 1
-    path = journal_path(folder, damaged)
-    with disk_errors(path, "can't repair"):
-        for later in _files(folder):
-            if later > damaged:
-                journal_path(folder, later).rename(f"{journal_path(folder, later)}.damaged")
-        with suppress(OSError):  # it is missing, or the disk is full
-            shutil.copyfile(path, f"{path}.damaged")
-        with path.open("ab") as file:
-            file.truncate(contents.good_bytes)
-
-
-def _read_batches(data: bytes, number: int, frames: list[Frame]) -> tuple[int, int, bool]:
-    """Add the complete batches of one file to `frames`.
-
-    Return the number of the next frame, where the last batch ends, and False if damage follows.
-    """
-    batch: list[Frame] = []
-    count = 0  # frames in it
-    good_bytes = offset = 0
+    first = expected = -1  # numbers of the batch's first frame, and of the next one
+    offset = len(MAGIC) if data.startswith(MAGIC) else 0
     while len(data) - offset >= HEAD_BYTES:
-        size, frame_number, checksum = _HEAD.unpack_from(data, offset)
+        size, number, checksum = _HEAD.unpack_from(data, offset)
         (head_checksum,) = _CHECK.unpack_from(data, offset + _HEAD.size)
-        is_valid_head = head_checksum == crc32(data[offset : offset + _HEAD.size])
-        if not is_valid_head or number not in (-1, (frame_number - count) % NUMBERS):
-            return number, good_bytes, False
-        offset += HEAD_BYTES
-        content = data[offset : offset + size]
-        if len(content) < size:
+        if head_checksum != crc32(data[offset : offset + _HEAD.size]):
+            return batches, False
+        offset += HEAD_BYTES + size
+        if offset > len(data):
             break
-        if crc32(content) != checksum:
-            return number, good_bytes, False
-        offset += size
-        more, part = _parse(content)
-        batch += part
-        count += 1
-        if number == -1:
-            number = frame_number
+        content = data[offset - size : offset]
+        if crc32(content) != checksum or expected not in (-1, number):
+            return batches, False
+        more, origin, part = _parse(content)
+        first = number if first == -1 else first
+        expected = (number + 1) % NUMBERS
+        frames += part
         if not more:
-            frames += batch
-            number = (number + count) % NUMBERS
-            good_bytes = offset
-            count = 0
-            batch.clear()
-    return number, good_bytes, True
+            batches.append(_SavedBatch(origin, first, expected, frames))
+            frames, first = [], -1
+    return batches, offset > 0
+
+
+def read_journal(
+    folder: Path, first: int, starts: Mapping[int, int], created: int = -1
+) -> JournalContents:
+    """Return the batches that continue a database, and sync their files. Raises StorageError.
+
+    The database has the content of all files before number `first`. `starts` has the number of its
+    last transaction for each start. `created` is a file that existed at that transaction, or -1.
+    The caller has to pass the unfit files to `set_journal_aside`, or they would be deleted later.
+    """
+    files = _files(folder)
+    next_file = max(first, created + 1, *(file + 1 for file in files), 0)
+    missing = next(file for file in count(max(first, created)) if file not in files)
+    frames: list[Frame] = []
+    end = Place()
+    ends: dict[Place, int] = {}  # for each batch that counts: the number of frames up to its end
+    seen = set()
+    torn: set[int] = set()  # files with damage
+    foreign = set()  # files with a batch that does not fit
+    for file in files:
+        batches, is_intact = _read_batches(journal_path(folder, file))
+        for batch in batches:
+            # In schema 4, only the first file is known to follow the database.
+            last_file = end.file if ends or file == first else first
+            start, number, own_file, last_file = batch.origin or (0, 0, file, last_file)
+            if own_file != file or number > starts.get(start, -1):
+                foreign.add(file)
+                break
+            seen.add(start)
+            if file < first:  # the daemon ended before it could delete the file
+                break
+            kept = 0 if last_file < first else ends.get(Place(last_file, batch.first_frame))
+            if kept is None:
+                foreign.add(file)
+                break
+            frames[kept:] = batch.frames
+            end = Place(file, batch.next_frame)
+            ends[end] = len(frames)
+            torn.clear()  # nothing that was acknowledged is missing before this batch
+        # A full disk leaves an empty file, but the database does not record it as created.
+        is_empty = not journal_path(folder, file).stat().st_size
+        if not is_intact and file >= first and (file <= created or not is_empty):
+            torn.add(file)
+    if files:
+        with disk_errors(folder, "can't sync"):
+            sync_folder(folder)
+    unfit = {file: any(place.file == file for place in ends) for file in torn | foreign}
+    findings = {
+        "is missing": [missing] if end.file < missing < next_file else [],
+        "is damaged": torn,
+        "does not continue the database and the files before it": foreign,
+    }
+    damage = ", and ".join(
+        f"{journal_path(folder, min(found))} {what}" for what, found in findings.items() if found
+    )
+    return JournalContents(frames, end, next_file, seen, damage, unfit)
 
 
 def with_frames(saved: SavedModel, frames: Sequence[Frame]) -> SavedModel:

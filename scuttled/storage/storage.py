@@ -8,7 +8,8 @@
 One thread appends to the journal, another one writes the database, and the event loop waits for
 neither. So a disk that hangs delays only the writers. A transaction contains everything that has
 changed since the last one, as of a single moment. Afterwards the journal up to that moment is
-deleted. A start loads the database, and then what the journal adds to it.
+deleted. A start loads the database, and then what the journal adds to it. A write-ahead log or
+journal file that does not continue this very database is renamed, and never used or deleted.
 
 A daemon continues as the same source only if it cannot have forgotten an update that others may
 know (I5). Otherwise it continues as another life. After a power cut that is the next number. If
@@ -31,7 +32,7 @@ from scuttled.errors import ConfigError, StorageError
 from scuttled.replica.checkpoint import Batch, SavedModel
 from scuttled.replica.update import NodeId
 from scuttled.runtime.machine import is_other_machine
-from scuttled.storage.database import COUNTED, Database, Meta, Progress
+from scuttled.storage.database import COUNTED, Database, Meta, Progress, has_foreign_log
 from scuttled.storage.directory import FILE, Directory
 from scuttled.storage.directory import Identity as Identity
 from scuttled.storage.errors import Damaged as Damaged
@@ -39,7 +40,7 @@ from scuttled.storage.errors import Full, Locked
 from scuttled.storage.journal import (
     Frame,
     Journal,
-    cut_off_damage,
+    Transaction,
     read_journal,
     set_journal_aside,
     with_frames,
@@ -66,6 +67,8 @@ def another_life(life: int, randbits: RandBits) -> int:
 # Keys in the database.
 _UNSIGNED = "unsigned"  # 1: this state contains unsigned updates; 0: it has none; absent: unknown
 _JOURNAL = "journal"  # number of the first journal file that is not in the database
+_CREATED = "created"  # number of a journal file that has to exist; -1 if there is none
+_STARTS = "starts"  # `start:number` of the last transaction of recent starts; the latest is last
 
 
 class StartResult(NamedTuple):
@@ -94,21 +97,20 @@ class Storage:
         self._meta: Meta = {}
         self._is_unsigned = False
         self._db: Database | None = None
+        self._warnings: list[str] = []
+        # The latest transaction that was attempted, and the last one of each earlier start.
+        self._transaction = Transaction()
+        self._starts: dict[int, int] = {}
         try:
             try:
+                if has_foreign_log(self.path):
+                    self._set_log_aside(now_ms)
                 self._meta = self._open().meta()
             except Damaged as error:
-                self.set_aside(error, now_ms)
-            if self._db is not None and self._db.is_new:
+                self._set_files_aside(error, now_ms)
+            if self._database.is_new:
                 set_journal_aside(directory)  # it belongs to a database that is gone
-            # The frames that the journal adds to the database. `load` returns both.
-            first = self._meta.get(_JOURNAL, 0)
-            assert isinstance(first, int)
-            self._journal_contents = read_journal(self.directory.path, first)
-            self.next_file = self._journal_contents.next_file  # number for the next journal file
-            self.journal = Journal(
-                directory, self._journal_contents.next_frame, sync=sync == "full"
-            )
+            self._open_journal()
         except BaseException:
             self._abandon()
             self.directory.close()
@@ -125,10 +127,45 @@ class Storage:
         self._db = Database(self.path, self.sync)
         return self._db
 
+    def _open_journal(self) -> None:
+        """Read the frames that the journal adds to the database. `load` returns both."""
+        first, created = self._meta.get(_JOURNAL, 0), self._meta.get(_CREATED, -1)
+        assert isinstance(first, int)
+        assert isinstance(created, int)
+        pairs = str(self._meta.get(_STARTS, "0:0")).split()
+        known = [Transaction(*map(int, pair.split(":"))) for pair in pairs]
+        contents = read_journal(self.directory.path, first, dict(known), created)
+        self._journal_contents = contents
+        self.next_file = contents.next_file  # number for the next journal file
+        self.journal = Journal(self.directory.path, contents.end, sync=self.sync == "full")
+        # On a full disk the journal continues after the last transaction of the previous start.
+        self._transaction = self.journal.transaction = known[-1]
+        if not self._database.is_new:
+            needed = {*contents.starts, known[-1].start}
+            self._starts = {start: number for start, number in known if start in needed}
+
     # --- damage ---
+
+    def _set_log_aside(self, now_ms: int) -> None:
+        """Rename what a killed daemon has left beside a database that was put back."""
+        set_journal_aside(self.directory.path)  # first: only the log shows that it is stale
+        aside = self.directory.set_log_aside(now_ms)
+        self._warnings.append(
+            f"{self.path}-wal belongs to another version of {self.path}, as after a restore: it "
+            f"was set aside as {aside}, and the journal as journal.N.damaged"
+        )
 
     def set_aside(self, damage: Damaged, now_ms: int) -> None:
         """Rename the damaged database, and create an empty one."""
+        # Nothing of the journal fits the new database, including a batch that is being written.
+        self._journal_contents = self._journal_contents._replace(frames=[], damage="", unfit={})
+        self._transaction = Transaction(self._transaction.start + 1)
+        self._starts = {}
+        self.next_file = max(self.next_file, self.journal.file + 1)
+        self._set_files_aside(damage, now_ms)
+        self.journal.measure()
+
+    def _set_files_aside(self, damage: Damaged, now_ms: int) -> None:
         aside = self.directory.set_aside(now_ms)
         set_journal_aside(self.directory.path)
         self._abandon()
@@ -149,6 +186,7 @@ class Storage:
         try:
             self.adopt(identity)
             self._note_run()
+            self._note(self._expect_file(self.next_file))
         except BaseException:
             self._abandon()
             raise
@@ -210,11 +248,12 @@ class Storage:
         ConfigError if the node `signs` and the state contains updates of its own without a
         signature.
         """
+        self._transaction = Transaction(1 << 62 | randbits(62))
         self._boot = boot
         self._machine_marks = marks
         known = self.identity(node_id)
         previous_id = None
-        warnings: list[str] = []
+        warnings = self._warnings
         if known is not None:
             if signs:
                 self._check_signed(known, node_id)
@@ -240,13 +279,20 @@ class Storage:
             if self.directory.marked:
                 self.directory.unmark()
             self._note_run()
+            self._note(self._expect_file(self.next_file))
+            # From here on the file differs from every backup that was made before this start.
+            self.empty_log()
         except Full:  # `_write` and `unmark` save it later
             self.directory.mark()
             self._meta["node_id"] = identity.node_id
             self._life = 0
             self._is_running = True
         # The new life is on disk, or the mark: no later start continues as one that lost updates.
-        cut_off_damage(self.directory.path, self._journal_contents)
+        set_journal_aside(self.directory.path, self._journal_contents.unfit)
+        self.journal.measure()
+        if damage := self._journal_contents.damage:
+            kept = "; see journal.N.damaged" if self._journal_contents.unfit else ""
+            warnings.append(f"{damage}: writes may be missing until peers send them again{kept}")
         return StartResult(identity, warnings, previous_id)
 
     def _check_signed(self, known: Identity, node_id: NodeId | None) -> None:
@@ -324,8 +370,25 @@ class Storage:
         self._is_running = True
 
     def _note(self, meta: Meta) -> None:
-        self._save_with_space(partial(self._database.note, meta))
+        self._save_with_space(partial(self._commit, self._database.note, meta))
+
+    def _commit(self, save: Callable[[Meta], None], meta: Meta) -> None:
+        """Call `save` with `meta` and the name of a new transaction, and tell the journal."""
+        start, number = self._transaction
+        self._transaction = Transaction(start, number + 1)
+        self._starts[start] = number + 1
+        save({**meta, _STARTS: " ".join(f"{s}:{n}" for s, n in self._starts.items())})
         self._meta.update(meta)
+        self.journal.transaction = self._transaction
+
+    def _expect_file(self, file: int) -> Meta:
+        """Create the next journal file ahead of its use, so that a start notices if it is lost."""
+        self.next_file = file
+        try:
+            self.journal.create(file)
+        except StorageError:
+            return {_CREATED: -1}
+        return {_CREATED: file}
 
     def load(self, progress: Progress = lambda rows, total: None) -> Iterator[SavedModel]:
         """Yield every saved model. Raises Damaged, possibly after some; then call `set_aside`."""
@@ -346,7 +409,8 @@ class Storage:
         Everything that the journal files before number `file` hold has to be in it: they are then
         deleted. Only one call may run at a time.
         """
-        self._save_with_space(partial(self._write, batch, file), batch.bytes, frees=batch.freed > 0)
+        meta = {_JOURNAL: file, **self._expect_file(file)}
+        self._save_with_space(partial(self._write, batch, meta), batch.bytes, frees=batch.freed > 0)
         with suppress(StorageError):  # a start ignores them, and the next call tries again
             self.journal.delete_before(file)
         if self._database.wal_bytes > CHECKPOINT_BYTES or not self.has_spare_space:
@@ -393,8 +457,7 @@ class Storage:
             finally:
                 self.directory.reserve()
 
-    def _write(self, batch: Batch, file: int) -> None:
-        meta: Meta = {_JOURNAL: file}
+    def _write(self, batch: Batch, meta: Meta) -> None:
         if batch.life != self._life:
             node_id = self._meta.get("node_id")
             if isinstance(node_id, bytes):
@@ -403,8 +466,7 @@ class Storage:
             meta["life"] = batch.life
         if batch.hlc:
             meta["hlc"] = batch.hlc
-        self._database.write(batch, meta)
-        self._meta.update(meta)
+        self._commit(partial(self._database.write, batch), meta)
         self._life = batch.life
 
     def unmark(self) -> None:
@@ -469,8 +531,12 @@ class Storage:
                 meta: Meta = {"run": ""} if self._is_running and not self.directory.marked else {}
                 if last:
                     meta["hlc"] = last
+                if meta:
+                    meta[_CREATED] = -1
                 self.directory.release()
                 self._db.close(meta)
+                if meta and not self.journal.bytes:  # the database is complete without the file
+                    self.journal.delete_before(self.next_file + 1)
             self.journal.close()
         finally:
             self.directory.reserve()

@@ -29,6 +29,9 @@ class Store(Storage):
     def write(self, batch, file=0):
         super().write(batch, file)
 
+    def append(self, batch, file):
+        self.journal.append(self.journal.encode(batch, file), file)
+
     def save(self, node, file=0):
         """Write everything to the database, like the daemon."""
         while (batch := node.durability.for_database()) is not None:

@@ -75,7 +75,7 @@ def test_random_changes_failures_and_kills_leave_the_log(seed, tmp_path, monkeyp
             storage, node = restarted(storage, tmp_path)
         else:
             burst(node, [rng.randrange(60)])
-            storage.journal.append(storage.journal.encode(node.durability.for_journal()), file)
+            storage.append(node.durability.for_journal(), file)
             storage.kill()
             storage, node = started(tmp_path)
         assert entries(default(node).log) == entries(before.log)
@@ -113,7 +113,7 @@ def test_deleted_keys_at_the_end_of_a_block_stay_deleted_after_a_kill(tmp_path):
     node.accepted(default(node))
     storage.save(node)
     write(node, "new")
-    storage.journal.append(storage.journal.encode(node.durability.for_journal()), 0)
+    storage.append(node.durability.for_journal(), 0)
     storage.kill()
     storage, node = started(tmp_path)
     storage.save(node)

@@ -207,7 +207,7 @@ def test_damage_of_the_journal_counts_until_a_start_has_taken_another_life(tmp_p
     storage, node = started(tmp_path)
     storage.begin("boot", RNG.getrandbits)
     write(node, "k")
-    storage.journal.append(storage.journal.encode(node.durability.for_journal()), 0)
+    storage.append(node.durability.for_journal(), 0)
     storage.kill()
     with (tmp_path / "journal.0").open("r+b") as journal:
         journal.seek(20)

@@ -39,9 +39,7 @@ def cuts(directory, level, rng, count=6):
             for _ in range(rng.choice((1, 3, 100))):
                 write(node, f"k{rng.randrange(300)}", str(rng.random()))
             size = storage.journal.bytes
-            storage.journal.append(
-                storage.journal.encode(batch := node.durability.for_journal()), file
-            )
+            storage.append(batch := node.durability.for_journal(), file)
             node.durability.note_in_journal(batch)
             states.append(state(default(node)))
         copy = directory.with_name(f"copy{number}")
@@ -104,7 +102,7 @@ def test_a_start_is_synced_before_anything_is_written(tmp_path, level):
         elif statement == "COMMIT":
             levels.add(now)
     assert levels == {"full"}
-    assert now == ("off" if level == "off" else "full"), "later writes are at their own level"
+    assert now == ("normal" if level == "off" else "full"), "checkpoints are always synced"
     synced = (tmp_path / "state" / WAL).stat().st_size
     write(node := begun(storage), "k", "1")
     storage.save(node)

@@ -69,7 +69,7 @@ def test_the_hlc_is_on_disk_ahead_of_its_use_and_exact_after_a_clean_stop(tmp_pa
     for expected in (update.timestamp + HLC_AHEAD_TICKS, 0):  # about once a second
         batch = node.durability.for_journal()
         assert batch.hlc == expected
-        storage.journal.append(storage.journal.encode(batch), 0)
+        storage.append(batch, 0)
         node.durability.note_in_journal(batch)
         write(node, "k2")
     last = node.author.hlc.last
@@ -92,7 +92,7 @@ def test_the_disk_of_the_simulation_keeps_what_storage_keeps(tmp_path):
         batch = disk.take(node, journal=n % 4 > 0)
         disk.write(batch)
         if n % 4:
-            storage.journal.append(storage.journal.encode(batch), n // 4)
+            storage.append(batch, n // 4)
         else:
             storage.write(batch, n // 4)
         disk.tell(node, batch)
@@ -210,7 +210,7 @@ def test_the_journal_of_a_lost_database_is_not_used(tmp_path):
     write(node, "k")
     storage.save(node)
     write(node, "j")
-    storage.journal.append(storage.journal.encode(node.durability.for_journal()), 0)
+    storage.append(node.durability.for_journal(), 0)
     storage.kill()
     (tmp_path / FILE).unlink()
     assert list(opened(tmp_path).load()) == []
