@@ -7,7 +7,16 @@ from itertools import count
 import pytest
 from support.waiting import until
 
+from scuttled.storage.journal import MAGIC
+
 KEYS = 3000
+
+
+def has_empty_journal(daemon):
+    try:
+        return all(path.read_bytes() == MAGIC for path in daemon.data.glob("journal.*"))
+    except FileNotFoundError:  # the daemon is deleting it
+        return False
 
 
 def writes(first):
@@ -66,7 +75,7 @@ def test_loads_deletions_and_drops_survive_kills(fleet, kills):
                     expected = {}
                 if rng.random() < 0.6:
                     until(lambda: not client.request("status")["deleted"]["count"])
-                    until(lambda: not any(daemon.data.glob("journal.*")))
+                    until(lambda: has_empty_journal(daemon))
             client.set("last", str(kill), model="m")
             expected["last"] = str(kill)
             daemon.kill9()
