@@ -9,17 +9,28 @@ events that it has processed. A listener that wants only new events has its star
 under ANY_SOURCE.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from scuttled.errors import DataError, UsageError
-from scuttled.models.entries import Entries, entry_name, made_at, made_by
+from scuttled.models.entries import Entries, entry_name, entry_slot, made_at, made_by
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, unpack
 from scuttled.replica.change import BYTES, KIND_NUMBERS, KINDS, Slot
+from scuttled.replica.hlc import Author
+from scuttled.replica.signatures import bridged_source
 from scuttled.replica.slots import Slots
 from scuttled.replica.subscription import Follower
-from scuttled.replica.update import SOURCE_BYTES, Source, parse_source, source_text
+from scuttled.replica.update import (
+    SOURCE_BYTES,
+    Source,
+    life_of,
+    node_of,
+    parse_source,
+    source_text,
+    timestamp_of,
+)
 
 # --- listeners ---
 
@@ -62,6 +73,9 @@ class Listener:
         self.close: Callable[[], object] = lambda: None
         self._names = frozenset(names)
         self._follower = Follower(model, heard)
+        # The times of bridged sources in the first cursor, and the results of `_replaced_until`.
+        self._bridged = {at for source, at in self.heard.items() if not life_of(source)}
+        self._replaced: dict[Source, int] = {}
 
     @property
     def heard(self) -> dict[Source, int]:
@@ -83,10 +97,41 @@ class Listener:
             if slot is None:
                 return
             # Skip events that were removed or have expired.
-            if self.model.is_shown(slot, now_ms) and not self._is_known_copy(slot):
+            if self.model.is_shown(slot, now_ms) and not self._is_repeated(slot):
                 event = Event(*read_event(slot), slot)
                 if not self._names or event.name in self._names:
                     yield event
+
+    def _is_repeated(self, slot: Slot) -> bool:
+        """Return True if the listener has processed another update with this event."""
+        author = made_by(slot)
+        if slot.source != author:
+            # An event from the future is restamped by its writer, and by each node that had
+            # accepted it (node/clock_repair). The cursor has an entry for the latter copies.
+            stand_ins = bridged_source(author, b"\0")  # no npm id has this name
+            if self.heard.get(stand_ins, 0) >= made_at(slot):
+                return True
+            if made_at(slot) > slot.timestamp and node_of(author) != node_of(slot.source):
+                self.heard[stand_ins] = made_at(slot)
+        # An npm peer sends its events to each node that it connects to, and the last copy may win.
+        earlier = self.model.copies.get(slot.slot, ()) if isinstance(self.model, Events) else ()
+        if any(self.heard.get(source, 0) >= time for source, time in earlier):
+            return True
+        return self._is_known_copy(slot) or slot.timestamp <= self._replaced_until(slot)
+
+    def _replaced_until(self, slot: Slot) -> int:
+        """Return up to which time the events of a bridged source are copies of processed ones.
+
+        This needs no `Events.copies`, which a restart loses. If the source has replaced the last
+        event of another source in the cursor, it has replaced the earlier ones, too.
+        """
+        if life_of(slot.source):
+            return 0
+        if slot.source not in self._replaced:
+            lasts = (self.model.lookup(entry_slot(at, made_by(slot))) for at in self._bridged)
+            times = (last.timestamp for last in lasts if last and last.source == slot.source)
+            self._replaced[slot.source] = max(times, default=0)
+        return self._replaced[slot.source]
 
     def _is_known_copy(self, slot: Slot) -> bool:
         """Return True if this is a copy of an event that the listener must not report.
@@ -121,6 +166,7 @@ def read_cursor(text: str) -> dict[Source, int]:
 # --- the model ---
 
 NAME_BYTES_MAX = 1024
+COPIES_MAX = 100_000  # events whose earlier sources are remembered (I7)
 
 
 def check_name(name: object) -> bytes:
@@ -146,6 +192,19 @@ class Events(Entries):
     """Events that each listener on each node receives once, even if it was offline."""
 
     data_type = "events"
+
+    def __init__(self, name: str = "default", author: Author | None = None) -> None:
+        super().__init__(name, author)
+        # By slot, source and timestamp of the bridged updates that held an event before.
+        self.copies: OrderedDict[bytes, tuple[tuple[Source, int], ...]] = OrderedDict()
+
+    def _free(self, slot: bytes, position: int, record: bytes) -> None:
+        _, source = self.log.entry(position)
+        if not life_of(source):
+            self.copies[slot] = (*self.copies.get(slot, ()), (source, timestamp_of(record)))
+            if len(self.copies) > COPIES_MAX:
+                self.copies.popitem(last=False)
+        super()._free(slot, position, record)
 
     def put(self, name: str, kind: int, payload: bytes, entry: str = "") -> str:
         """Emit an event. Returns the name of its entry, which never changes."""

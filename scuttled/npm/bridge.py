@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from scuttled.errors import ConfigError, DataError, Refused, UsageError
@@ -9,20 +10,23 @@ from scuttled.node.node import Node
 from scuttled.npm.translation import (
     DIALECTS,
     INHERITED,
+    Origin,
     Untranslatable,
     check_name,
     dialect,
     id_bytes,
 )
+from scuttled.replica.change import OPTIONS, OWN, make_change
 from scuttled.replica.signatures import bridged_source
 from scuttled.replica.slots import Slots
-from scuttled.replica.update import Source, life_of
+from scuttled.replica.update import Source, life_of, make_source, node_of
 
 BUCKET = "bucket"
 # Peers whose last conversation is remembered.
 PEERS_MAX = 1000
 # Parts that the target of a bucket may name.
 PARTS_MAX = 64
+KEEP_DELETED = b'{"keep_deleted": true}'
 
 
 class RetryLater(Untranslatable):
@@ -125,12 +129,19 @@ class Bridge:
         """Make all nodes keep the deletions of `model` for ever.
 
         An npm peer is not a member, so one that was away could otherwise bring back what was
-        deleted. Does nothing while the model is empty here: its options may be on the way from
-        another node, and this would replace all of them.
+        deleted. The options of the model may be on the way from another node. So if there are none
+        here, these get the lowest timestamp, and replace no others.
         """
-        if model.has_room and not model.options.get("keep_deleted"):
+        if not model.has_room or model.keeps_deleted:
+            return
+        if model.lookup(OPTIONS) is None:
+            source, life = self.source("")
+            change = make_change(OPTIONS, OWN, KEEP_DELETED, 0, Origin("").to_bytes(life))
+            with suppress(Refused):
+                model.adopt(change, 1, source)
+        if not model.keeps_deleted:  # it has other options, or was dropped
             model.set_options(model.now_ms(), keep_deleted=True)
-            self.node.accepted(model)
+        self.node.accepted(model)
 
     # --- the parts of a bucket ---
 
@@ -203,13 +214,22 @@ class Bridge:
 
     # --- sources ---
 
-    def source(self, npm_id: str) -> Source:
-        """Return the source under which this node writes the updates of an npm id.
+    def source(self, npm_id: str, *, expiring: bool = False) -> tuple[Source, int]:
+        """Return the source for the updates of an npm id, and the life that their origin names.
 
         Each life of the node has its own (I5), and so has each id. If ids shared a source, a late
         update would be older than what the clock covers, and other nodes would never get it.
+
+        Two nodes may receive the same update, one of them before it knows the model's TTL. The copy
+        that expires has to win the tie. So its source is in the upper half of all sources, and the
+        others are in the lower half.
         """
-        return bridged_source(self.node.author.source, id_bytes(npm_id))
+        writer = self.node.author.source
+        while True:
+            source = bridged_source(writer, id_bytes(npm_id))
+            if (source >= b"\x80") == expiring:
+                return source, life_of(writer)
+            writer = make_source(node_of(writer), int.from_bytes(source[4:8]))
 
     # --- earlier conversations ---
 

@@ -18,6 +18,7 @@ from collections import Counter
 from typing import Any
 
 from scuttled.errors import DataError, Refused, RemoteProtocolError, StorageError, UsageError
+from scuttled.models.entries import Entries, made_at, made_by
 from scuttled.models.value import Value
 from scuttled.npm.bridge import NO_MEMORY, Bridge, PeerMemory, RetryLater
 from scuttled.npm.translation import (
@@ -206,7 +207,7 @@ class NpmConversation:
         is_echo = native_source is not None and model.clock.covers(native_source, ticks)
         is_known = (
             previous is not None
-            and previous.timestamp == ticks
+            and previous.timestamp in (ticks, _stored_time(base, ticks))
             and base_id(npm_id(previous)) == base
         )
         if not is_echo and not is_known:
@@ -256,10 +257,11 @@ class NpmConversation:
         expires_ms = 0
         if lifetime_ms and entry.kind != DELETED:
             expires_ms = ticks // TICKS_PER_MS + lifetime_ms
+        ticks = _stored_time(base_id(npm), ticks)
         for name in (npm, npm + ALIAS):
-            source = self.bridge.source(name)
+            source, life = self.bridge.source(name, expiring=lifetime_ms > 0)
             origin = Origin(name, signature if name == npm else None, entry.arguments)
-            data = origin.to_bytes(self.bridge.node.author.life)
+            data = origin.to_bytes(life)
             change = make_change(entry.slot, entry.kind, entry.payload, expires_ms, data)
             if model.adopt(change, ticks, source):
                 return True
@@ -389,6 +391,11 @@ class NpmConversation:
             return b""
         npm = npm_id(slot)
         base = base_id(npm)
+        if isinstance(model, Entries):
+            if not life_of(slot.source):
+                slot = slot._replace(timestamp=made_at(slot))  # see `_stored_time`
+            elif slot.source != made_by(slot) and self._has_original(slot):
+                return b""
         if self._peer_has(npm, part, slot):
             return b""
         name = self._usable_id(npm, slot.timestamp)
@@ -408,6 +415,12 @@ class NpmConversation:
         self.updates_out += 1
         return line
 
+    def _has_original(self, slot: Slot) -> bool:
+        """Return True if the peer has an entry that was written again under another source."""
+        npm = source_text(made_by(slot))
+        claimed = self._claimed.get(npm, 0) if self.bridge.bucket is None else 0
+        return max(claimed, self._sent.get(npm, 0), self._memory.sent.get(npm, 0)) >= made_at(slot)
+
     def _peer_has(self, npm: str, part: str, slot: Slot) -> bool:
         """Return True if the peer has the update: its header covers it, or it was sent before."""
         ticks = slot.timestamp
@@ -425,7 +438,7 @@ class NpmConversation:
         # ones.
         if not self._recent.may_have(base, ticks) or self._received.get(npm, 0) < ticks:
             return False
-        return slot.source == self.bridge.source(npm)
+        return slot.source == self.bridge.source(npm, expiring=slot.source >= b"\x80")[0]
 
     def _usable_id(self, npm: str, ticks: int) -> str:
         """Return the id, or its first alias, under which the peer accepts an update at `ticks`.
@@ -478,6 +491,15 @@ class NpmConversation:
                     )
                 self._recent.mark_removed(removed)
         return change
+
+
+def _stored_time(npm: str, ticks: int) -> int:
+    """Return the timestamp under which an update of an npm peer is stored.
+
+    A peer may bring an update of a node before gossip does. That copy has lost its expiry, so it is
+    stored one tick earlier, and the original replaces it.
+    """
+    return max(ticks - 1, 1) if parse_source(npm) is not None else ticks
 
 
 def _break_tie(model: Slots, previous: Slot | None, ticks: int, now: Instant) -> None:

@@ -134,7 +134,7 @@ def id_bytes(npm_id: str) -> bytes:
 class Origin(NamedTuple):
     """What is stored of an npm update in addition to its change.
 
-    origin:  | life of the bridging node u32 BE | length u16 BE | id | [signature, arguments] |
+    origin:  | life, see Bridge.source u32 BE | length u16 BE | id | [signature, arguments] |
     """
 
     id: str  # "" if the update is not from npm

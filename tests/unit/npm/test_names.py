@@ -71,6 +71,7 @@ def test_outranked_updates_and_late_echoes_make_no_source():
     node = a_node()
     update = default(node).put("k", 1, b"old", WALL)
     default(node).put("k", 1, b"new", WALL)
+    default(node).set_options(WALL, keep_deleted=True)
     peer(node, "Q", [["k", "old"], update.timestamp / 4096, source_text(update.source)])
     assert [life_of(source) for source, _ in default(node).clock.items()] == [1]
     assert values(default(node)) == {"k": "new"}
