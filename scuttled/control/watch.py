@@ -513,7 +513,10 @@ class Watch(Stream):
         has_expired = slot.expires_ms > 0 and model.has_expired(slot.slot)
         resume_clock = reader.resume_clock
         if resume_clock is not None and resume_clock.covers(slot.timestamp, source):
-            if not has_expired or slot.expires_ms <= resume_clock.expired_ms:
+            is_reported = slot.expires_ms <= resume_clock.expired_ms
+            # An expiry that was reported long before its time came from a wrong clock.
+            is_back = is_reported and slot.expires_ms > now.wall_ms + self.node.max_skew_ms
+            if is_reported if has_expired else not is_back:
                 return None
         if slot.slot == CLEAR and is_new:
             raise Gap(f"model {model.name} was dropped")

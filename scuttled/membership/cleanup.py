@@ -97,6 +97,8 @@ class Cleanup:
         jitter = int.from_bytes(members.settings.incarnation[2:4], "big") / 2**16
         self._delay_s = jitter * SPREAD_S
         self._progress: defaultdict[str, Progress] = defaultdict(Progress)
+        # How far the wall clock may be ahead (see node/expiry). That time ages no tombstone.
+        self.doubt_ms = 0
         self._budget = 0  # how many more tombstones may be examined in this turn of the event loop
         self._has_more = False  # some were collected in this turn, so more may follow
 
@@ -279,7 +281,7 @@ class Cleanup:
 
     def _cutoff_ms(self, now: Instant) -> int:
         """Return the time before which deletions are old enough to be collected."""
-        return now.wall_ms - self._members.settings.collect_age_ms
+        return now.wall_ms - self.doubt_ms - self._members.settings.collect_age_ms
 
     def _examine_remaining(
         self, model: Slots, progress: Progress, agreed: Times | None, now: Instant, *, at_once: bool

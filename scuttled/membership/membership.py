@@ -5,7 +5,8 @@ those it is not linked with. A few rows are shared by all nodes:
 
     <node id>      {"name", "address", "version", "life"}       written when that changes; also
                    "others": further addresses; "memory": true without a disk; "stopped": true
-                   while it is shut down on purpose; "slept": when its machine last woke up (ms)
+                   while it is shut down on purpose; "slept": when its machine last woke up (ms);
+                   "trusted": its trusted time (ms), while its wall clock is in doubt
     down           | node id 8 bytes | since 8 | found 8 | ...    by the last failure detection
                    (ms; since 0: up again)
     cut/<model>    | roster 8 bytes | members 4 | source 12 | timestamp 8 | ...       see cleanup
@@ -164,6 +165,7 @@ class Member:
     life: int = 0
     memory: bool = False  # it has no disk: when it ends, its state and its id are gone
     slept_ms: int = 0  # when its machine last woke up; 0 if it was never suspended
+    trusted_ms: int = 0  # see `Membership.trusted_ms`
     # By model, the position in this node's log up to which the member had everything on disk when
     # its link ended.
     acked: dict[str, int] | None = None
@@ -212,6 +214,8 @@ class Membership:
         self.is_stopping = False
         # When this machine last woke up, in ms, or 0 if it was never suspended.
         self.slept_ms = 0
+        # The trusted time for the next start, or 0 if timestamps show it: see node/expiry.
+        self.trusted_ms = 0
         # How far the wall clock has jumped since the rows were read. This time is subtracted from
         # the time for which a member has been down.
         self.clock_jump_ms = 0
@@ -230,6 +234,7 @@ class Membership:
         self.read()
         if me := self.known.get(self.author.node_id):
             self.slept_ms = me.slept_ms
+            self.trusted_ms = me.trusted_ms
         away_ms = wall_ms - hlc_ms
         if hlc_ms and away_ms > self.settings.forget_after_ms // 2:
             self.note_clock_jump(away_ms)
@@ -296,6 +301,8 @@ class Membership:
         member.memory = fields.get("memory") is True
         slept_ms = fields.get("slept")
         member.slept_ms = slept_ms if type(slept_ms) is int else 0
+        trusted_ms = fields.get("trusted")
+        member.trusted_ms = trusted_ms if type(trusted_ms) is int else 0
         if fields.get("stopped") is True:
             self.stopped[node_id] = row.timestamp // TICKS_PER_MS
 
@@ -435,6 +442,7 @@ class Membership:
             "memory": not self.stored,
             "stopped": self.is_stopping,
             "slept": self.slept_ms,
+            "trusted": self.trusted_ms if self.stored else 0,
             "life": self.author.life,
         }
         required = ("name", "address", "version", "life")

@@ -60,6 +60,7 @@ from scuttled.replica.update import (
     SOURCE_BYTES,
     STAMP_BYTES,
     TICKS_PER_MS,
+    TIMESTAMP_MAX,
     Source,
     node_of,
     stamp,
@@ -118,13 +119,18 @@ class TakenBack:
 
 
 def take_back(
-    models: Collection[Scuttlebutt], author: Author, now_ms: int, limit: int
+    models: Collection[Scuttlebutt],
+    author: Author,
+    now_ms: int,
+    limit: int,
+    right_after: int = TIMESTAMP_MAX,
 ) -> tuple[TakenBack, list[Scuttlebutt], list[DiscardedState], list["GivenUpClock"]]:
     """Remove everything that is stamped above `limit` from a node's models, and begin a new life.
 
     Returns the report, the models that were changed, their previous states, which are to be freed
     piece by piece, and the clocks that may be true again later. Storage has to write these models
-    in one transaction, with the life and the clock.
+    in one transaction, with the life and the clock. Own leases above the timestamp `right_after`
+    keep their end, which `expiry` has corrected.
     """
     author.begin_life(author.life + 1)
     report = TakenBack(now_ms, author.hlc.last // TICKS_PER_MS - now_ms, author.life)
@@ -137,7 +143,7 @@ def take_back(
         times += [timestamp_of(record) for _, record, _ in model.log.entries()]
         cap = max([cap, *(time for time in times if time <= limit)])
         if max(times, default=0) > limit:
-            repairs.append(_ModelRepair(model, author, now_ms, limit))
+            repairs.append(_ModelRepair(model, author, now_ms, limit, right_after))
     discarded = [repair.replace_state(cap) for repair in repairs]
 
     # Give the updates of other nodes the lowest timestamps, from 1 on, so any other update of the
@@ -171,7 +177,9 @@ class _Rewrite(NamedTuple):
 class _ModelRepair:
     """The repair of one model: the updates that stay, and those to write again."""
 
-    def __init__(self, model: Scuttlebutt, author: Author, now_ms: int, limit: int) -> None:
+    def __init__(
+        self, model: Scuttlebutt, author: Author, now_ms: int, limit: int, right_after: int
+    ) -> None:
         self.model = model
         # The updates to write again: those of this node, and those of other nodes.
         self.own: list[_Rewrite] = []
@@ -200,15 +208,17 @@ class _ModelRepair:
 
             label = model.name
             change = record[STAMP_BYTES:]
+            is_own = node_of(source) == author.node_id
             is_clear = is_over = False
             if isinstance(model, Slots):
                 slot = parse(record, source)
                 label = model.title(slot)
                 is_clear = slot.slot == CLEAR
                 is_over = model.has_expired(slot.slot)
-                change = _change_to_rewrite(record, slot, now_ms, is_over=is_over)
+                change = change_of(record)
+                if slot.expires_ms and (is_over or not (is_own and slot.timestamp > right_after)):
+                    change = slot.ending(now_ms if is_over else _end_from(now_ms, slot))
                 is_over |= slot.kind == DELETED
-            is_own = node_of(source) == author.node_id
             # This update had superseded others, which are gone here. No later write of this node
             # outranks them, so the clock may not claim them.
             if is_clear or not is_own:
@@ -264,17 +274,10 @@ class _ModelRepair:
         return fitting
 
 
-def _change_to_rewrite(record: bytes, slot: Slot, now_ms: int, *, is_over: bool) -> bytes:
-    """Return the change to write again. A lease keeps its length, and one that is over stays so."""
-    if not slot.expires_ms:
-        return change_of(record)
-    length_ms = slot.expires_ms - slot.timestamp // TICKS_PER_MS
-    expires_ms = slot.expires_ms
-    if is_over:
-        expires_ms = now_ms
-    elif length_ms > 0:  # else a jump of the clock has corrected it already
-        expires_ms = now_ms + length_ms
-    return slot.ending(expires_ms)
+def _end_from(now_ms: int, lease: Slot) -> int:
+    """Return the end of a lease of the same length that begins now."""
+    length_ms = lease.expires_ms - lease.timestamp // TICKS_PER_MS
+    return now_ms + length_ms if length_ms > 0 else lease.expires_ms  # else the clock was right
 
 
 # --- clocks that were given up ---

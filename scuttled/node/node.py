@@ -27,8 +27,9 @@ from scuttled.node.capacity import Capacity
 from scuttled.node.clock_repair import ReplacedStates, take_back
 from scuttled.node.consistency import ConsistencyCheck
 from scuttled.node.durability import Durability
+from scuttled.node.expiry import Expiry
 from scuttled.node.rollback_detection import RollbackDetection
-from scuttled.node.timekeeping import Timekeeping, keep_ended, renew_leases
+from scuttled.node.timekeeping import Timekeeping
 from scuttled.protocol.flow_control import RATES, FlowControl
 from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_link
 from scuttled.protocol.host import Gate, Host
@@ -132,10 +133,9 @@ class Node(Host[Link]):
 
         # --- clocks, and states that were lost or replaced
         self.time = Timekeeping(settings.max_skew_ms)
+        self.expiry = Expiry(self._slot_models, self.members, self.accepted)
         self.replaced = ReplacedStates()
         self._rollbacks = RollbackDetection(self.models, author)
-        # By model, the end of its log when it was loaded.
-        self._loaded_ends: dict[str, int] = {}
         # Describes the older node that has our id, or "" if there is none. The owner of the node
         # then takes another id and calls `change_id`.
         self.duplicate_id = ""
@@ -181,18 +181,15 @@ class Node(Host[Link]):
                 model.marks,
                 model.in_database,
             )
-        self._loaded_ends = {name: model.log.end for name, model in self.models.items()}
         self._rollbacks.begin(wall_ms)
         hlc_ms = self.author.hlc.last // TICKS_PER_MS
         self.members.begin(hlc_ms, wall_ms)
+        self.expiry.begin(wall_ms)
         self.wall_ms = wall_ms
         self.time.measure(hlc_ms, wall_ms)
         self._announce(wall_ms)
         if self.trust is not None:
             self.trust.begin(wall_ms)
-        for slots in self._slot_models():
-            if keep_ended(slots, wall_ms):
-                self.accepted(slots)
 
     # --- models ---
 
@@ -288,9 +285,9 @@ class Node(Host[Link]):
 
     def expire(self, wall_ms: int) -> None:
         """Remove the keys whose time is over."""
-        for model in self._slot_models():
-            if model.expire(wall_ms):
-                self.accepted(model)
+        if self.expiry.expire(wall_ms):
+            self.watchers.wake()
+            self.waiters.wake()
 
     def next_expiry_ms(self) -> int | None:
         return min(
@@ -305,9 +302,11 @@ class Node(Host[Link]):
         self.wall_ms = now.wall_ms
         links = self.links.values()
         self.time.measure(self.author.hlc.last // TICKS_PER_MS, now.wall_ms)
-        # Peers on this machine have the same clock, which proves nothing if there are others.
-        peers = [link for link in links if not (link.channel.local and self._has_remote_members())]
+        peers = [link for link in links if self._has_own_clock(link)]
         self.time.note_links(peers, now)
+        agrees = self.time.agrees
+        self.expiry.compare(now, [*map(agrees, peers)], has_witness=any(map(agrees, links)))
+        self.cleanup.doubt_ms = max(self.expiry.doubt_ms, 0)
         is_ready = self.durability.is_settled and not self.duplicate_id
         if is_ready and self.time.may_take_back(peers, now):
             self._take_back(now)
@@ -329,7 +328,7 @@ class Node(Host[Link]):
             # The difference is negative if the clock was ahead.
             if abs(now.wall_ms - self._pruned_ms) >= PRUNE_INTERVAL_MS:
                 self._pruned_ms = now.wall_ms
-                members.remove_old(now.wall_ms)
+                members.remove_old(now.wall_ms - self.cleanup.doubt_ms)
             for name in members.new_namesakes():
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
             self.capacity.is_stale = True
@@ -374,21 +373,17 @@ class Node(Host[Link]):
             self.members.slept_ms = now.wall_ms
         self._asleep_s = asleep_s
         jump_ms = self.time.detect_jump(now, steady_s)
+        self.members.note_clock_jump(jump_ms)
+        self.expiry.follow_clock(now.wall_ms, jump_ms, is_linked=bool(self.links))
         if not jump_ms:
             return
-        self.members.note_clock_jump(jump_ms)
         # The machine may have been reset to a snapshot while it ran.
         self._rollbacks.begin(now.wall_ms)
-        for model in self._slot_models():
-            # A key that had expired by the old time stays expired, even if not yet announced.
-            changed = False
-            while model.expire(now.wall_ms - jump_ms):
-                changed = True
-            since = self._loaded_ends.get(model.name, 0)
-            changed |= renew_leases(model, since, jump_ms, now.wall_ms)
-            changed |= keep_ended(model, now.wall_ms, self.time.previously_skipped)
-            if changed:
-                self.accepted(model)
+        self._announce(now.wall_ms)  # with the trusted time, before anything is hidden
+
+    def _has_own_clock(self, link: Link) -> bool:
+        """Return False for a peer on this machine if there are others: its clock proves nothing."""
+        return not (link.channel.local and self._has_remote_members())
 
     def note_clock(self, peer: Hello | str, now: Instant) -> None:
         if isinstance(peer, str):  # an older version, which does not send its time
@@ -402,7 +397,10 @@ class Node(Host[Link]):
         """Write updates again, in a new life, if their timestamps are too far ahead for peers."""
         limit = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
         models = list(self.models.values())
-        report, changed, discarded, given_up = take_back(models, self.author, now.wall_ms, limit)
+        report, changed, discarded, given_up = take_back(
+            models, self.author, now.wall_ms, limit, self.expiry.right_after
+        )
+        self.expiry.note_restamped(limit)
         self._rollbacks.begin(now.wall_ms)
         self.replaced.note_taken_back(changed, discarded, given_up)
         self.replaced.taken_back.append(report)
@@ -508,6 +506,9 @@ class Node(Host[Link]):
             if not replaces_link(link.dialled, other.dialled, restarted=restarted, smaller=smaller):
                 raise Refusal(Code.DUPLICATE, f"{peer.name} is already linked")
             other.close(*replacement_reason(other.peer, peer))
+        if self._has_own_clock(link):  # its HELLO has confirmed our time
+            self.expiry.move_ends(now.wall_ms)
+        self.expiry.note_link()
         self.links[peer.node_id] = link
         self.alone = False
         self.members.names.setdefault(peer.node_id, peer.name)
@@ -523,6 +524,7 @@ class Node(Host[Link]):
         """Record that a link has ended."""
         if link.peer is not None and self.links.get(link.peer.node_id) is link:
             del self.links[link.peer.node_id]
+            self.expiry.note_link()
             if link.exchange.eager and link.supports(LAZY):  # a program's link lacks LAZY
                 # It may have been the only link that sent updates at once. Let all others do so
                 # until it is clear again which one is the fastest.

@@ -23,10 +23,8 @@ from math import inf
 from typing import NamedTuple
 
 from scuttled.protocol.link import Link
-from scuttled.replica.change import Slot
 from scuttled.replica.hlc import FLOOR_MS
-from scuttled.replica.slots import Slots
-from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, node_of
+from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId
 from scuttled.units import format_duration, format_names
 
 # If the difference between wall clock and steady clock changes by more than this, the clock was
@@ -62,12 +60,6 @@ class Timekeeping:
         self.ahead_ms = 0
         # When the wall clock was last set, in seconds of the monotonic clock.
         self.jumped_s = -inf
-        # The times that the wall clock skipped when it was set the time before last.
-        self.previously_skipped = range(0)
-        # The same for the last time. At first, this is the time without a daemon.
-        self._skipped = range(0)
-        # Our latest timestamp before the first call of `detect_jump`, in ms.
-        self._start_hlc_ms = 0
         # Wall clock minus steady clock, at the last call of `detect_jump`.
         self._offset_ms: float | None = None
         # The latest clock of each peer, at most CLOCKS_MAX. Each is dropped after MEASUREMENT_S.
@@ -83,14 +75,11 @@ class Timekeeping:
         offset_ms = now.wall_ms - steady_s * 1000
         if self._offset_ms is None:
             self._offset_ms = offset_ms
-            self._skipped = range(self._start_hlc_ms, now.wall_ms + 1)
         jump_ms = round(offset_ms - self._offset_ms)
         self._offset_ms = offset_ms
         if abs(jump_ms) < JUMP_MS:
             return 0
         self.jumped_s = now.mono_s
-        self.previously_skipped = self._skipped
-        self._skipped = range(now.wall_ms - jump_ms + 1, now.wall_ms + 1)
         self._clocks.clear()  # they were compared with the old time
         self._agreed_s = None
         return jump_ms
@@ -115,6 +104,11 @@ class Timekeeping:
             if (is_old or self.ahead_ms) and now.mono_s - measured_s >= ASK_INTERVAL_S:
                 link.ask_time(now)
 
+    def agrees(self, link: Link) -> bool:
+        """Return whether a linked peer's clock matches ours, as measured since the last jump."""
+        measured_s = link.heartbeat.measured_s or link.began.mono_s
+        return measured_s >= self.jumped_s and abs(link.heartbeat.skew_ms) <= self.max_skew_ms
+
     def note_clock(self, peer: NodeId | str, name: str, skew_ms: float, at_s: float) -> None:
         """Record a peer's clock. `peer` is its address if its id is not known.
 
@@ -125,8 +119,6 @@ class Timekeeping:
 
     def measure(self, hlc_ms: int, wall_ms: int) -> None:
         """Determine whether our timestamps are too far ahead."""
-        if self._offset_ms is None:
-            self._start_hlc_ms = hlc_ms
         ahead_ms = hlc_ms - wall_ms
         self.ahead_ms = ahead_ms if ahead_ms > self.max_skew_ms + CATCH_UP_MS else 0
         if not self.ahead_ms:
@@ -225,66 +217,3 @@ def _names(clocks: list[_PeerClock]) -> str:
 
 def _duration(ms: float) -> str:
     return format_duration(abs(ms) / 1000)
-
-
-# --- leases ---
-#
-# The end of a lease is a time on the wall clock of the node that set it. If that clock is set while
-# the daemon runs (NTP comes after the start, and finds 1970), the lease would end at once, or years
-# too late. So the node issues it again with the time that is left. It does so for the leases that
-# it has set by the old clock: since this start, or before the machine knew the time. Other nodes
-# issue their own leases again, and these arrive like any other update.
-#
-# A lease that has ended stays ended when the clock is set back before its end. The node that set it
-# issues it again as an ended one, since other nodes may not have seen its end. The exception is a
-# lease that was ended by a large jump ahead: it had time left, so it is shown again.
-
-# A lease that has ended with more time left than this was ended by a clock that was wrong by hours.
-LEAP_MS = 3_600_000
-
-
-def renew_leases(model: Slots, since: int, jump_ms: int, wall_ms: int) -> bool:
-    """Move the ends of this node's own leases by `jump_ms`. Returns whether there are any.
-
-    `since` is the end of the log when this daemon was started.
-    """
-    before_ms = wall_ms - jump_ms
-
-    def needs_renewal(position: int, lease: Slot) -> bool:
-        if lease.source != model.author.source or lease.expires_ms <= before_ms:
-            return False
-        no_time_yet = max(before_ms, lease.timestamp // TICKS_PER_MS) < PLAUSIBLE_MS
-        return position >= since or no_time_yet
-
-    changes = [
-        lease.ending(max(lease.expires_ms + jump_ms, 1))
-        for position, lease in model.leases()
-        if needs_renewal(position, lease)
-    ]
-    if changes:
-        model.write_all(changes, wall_ms)
-    return bool(changes)
-
-
-def keep_ended(model: Slots, wall_ms: int, skipped: range | None = None) -> bool:
-    """Keep ended leases ended, although the wall clock says that they have time left.
-
-    Returns whether any was written, or is shown again. `skipped` is the time that the clock skipped
-    when it was set the time before last, or while the daemon was not running. Leases that were due
-    within it did not end because time has passed. It is None when the daemon starts.
-    """
-    has_revived = False
-    changes = []
-    for lease in model.ended():
-        if lease.expires_ms < wall_ms + JUMP_MS:
-            continue  # about to end on all nodes
-        is_long = lease.expires_ms > wall_ms + LEAP_MS
-        if skipped is not None and lease.expires_ms in skipped:
-            if is_long:
-                model.revive(lease.slot)
-                has_revived = True
-        elif node_of(lease.source) == model.author.node_id and not (skipped is None and is_long):
-            changes.append(lease.ending(wall_ms))
-    if changes:
-        model.write_all(changes, wall_ms)
-    return has_revived or bool(changes)

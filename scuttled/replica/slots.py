@@ -16,6 +16,7 @@ import json
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import islice
+from math import inf
 from operator import itemgetter
 from typing import Any, ClassVar
 from zlib import crc32
@@ -88,10 +89,12 @@ class Slots(Scuttlebutt):
         self._expiries: list[tuple[int, bytes, int]] = []
         self._void_expiries = 0
         # Slots that `expire` has moved to the end of the log. They stay expired if the wall clock
-        # is set back.
+        # is set back, until `revive`.
         self._expired: set[bytes] = set()
         # `expire` has processed all slots that were due at this time, if they were here by then.
         self._expired_ms = 0
+        # Leases that end after this time may be hidden by a wrong clock: see node/expiry.
+        self.agreed_ms: float = inf
         # A deletion has to be remembered, or a replica that missed it would bring the value back.
         # Expired slots wait here, too: every node notices the expiry by itself, but does not know
         # whether all members have received the slot. With their log positions, the oldest first,
@@ -319,24 +322,39 @@ class Slots(Scuttlebutt):
         """Return the time at which `expire` has to run next, in ms, or None."""
         return self._expiries[0][0] if self._expiries else None
 
-    def leases(self) -> Iterable[tuple[int, Slot]]:
-        """Yield the log position and the slot of everything that will expire."""
-        for _, slot, position in self._expiries:
-            if self._slots.get(slot) == position:
-                yield position, parse(*self.log.entry(position))
+    def is_disputed(self, position: int) -> bool:
+        """Return True if the update at a log position has expired by a clock that may be wrong."""
+        if self._expiries or self._expired:
+            for _, record, source in self.log.entries(position, position + 1):
+                return self.agreed_ms < parse(record, source).expires_ms <= self.now_ms()
+        return False
+
+    def leases(self) -> list[Slot]:
+        """Return all slots that will expire, or have expired."""
+        positions = (at for _, slot, at in self._expiries if self._slots.get(slot) == at)
+        return [parse(*self.log.entry(position)) for position in positions] + self.ended()
 
     def ended(self) -> list[Slot]:
         """Return the slots that `expire` has processed."""
         return [parse(*self.log.entry(self._slots[slot])) for slot in sorted(self._expired)]
 
-    def revive(self, slot: bytes) -> None:
-        """Show an expired slot again until its time has come. Readers receive it again."""
-        position = self._slots[slot]
-        record, source = self.log.entry(position)
-        self._free(slot, position, record)
-        self.bytes += len(record)
-        self._slots[slot] = position = self.log.append(record, source)
-        self._register(record, slot, position)
+    def revive(self, has_time_left: Callable[[Slot], bool]) -> bool:
+        """Show expired slots again until their time has come. Returns whether there were any.
+
+        Readers receive them again.
+        """
+        ended = self.ended()
+        for lease in filter(has_time_left, ended):
+            slot = lease.slot
+            position = self._slots[slot]
+            record, source = self.log.entry(position)
+            self._free(slot, position, record)
+            self.bytes += len(record)
+            self._slots[slot] = position = self.log.append(record, source)
+            self._register(record, slot, position)
+        ends = (lease.expires_ms for lease in ended if lease.slot in self._expired)
+        self._expired_ms = max(min(self._expired_ms, self.now_ms()), max(ends, default=0))
+        return len(self._expired) < len(ended)
 
     # --- forgetting deletions ---
 

@@ -34,15 +34,18 @@ class Follower:
         # Updates that the clock does not cover yet, or that are not on disk, as a heap for each
         # source. Later updates of the source wait behind them.
         self._held: dict[Source, list[_Entry]] = {}
-        # Revision of the clock and durable position when the first of each source was examined.
-        self._scanned = (-1, -1)
+        # `_progress` when the first of each source was examined.
+        self._scanned: tuple[float, ...] = ()
 
     def has_news(self) -> bool:
         """Return True if `next_slot` may return something. Cheap."""
         log = self.model.log
         if self._cursor < log.end or self._waiting:
             return True
-        return bool(self._held) and self._scanned != (self.model.clock.revision, log.durable)
+        return bool(self._held) and self._scanned != self._progress()
+
+    def _progress(self) -> tuple[float, ...]:
+        return (self.model.clock.revision, self.model.log.durable, self.model.agreed_ms)
 
     def next_slot(self) -> Slot | None:
         """Return the next update that is not superseded, which may be a deletion, or None.
@@ -57,14 +60,16 @@ class Follower:
             if source in self._held or not self._is_final(entry):
                 heappush(self._held.setdefault(source, []), entry)
                 continue
-            self.given[source] = timestamp_of(stamp)
             for _, record, _ in self.model.log.entries(position, position + 1):  # none: a hole
+                self.given[source] = timestamp_of(stamp)
                 return parse(record, source)
         return None
 
     def _is_final(self, entry: _Entry) -> bool:
-        """Return whether the clock covers an update, and it is on disk."""
+        """Return whether the clock covers an update, it is on disk, and it can't reappear."""
         stamp, source, position = entry
+        if self.model.is_disputed(position) and source != self.model.author.source:
+            return False
         covered = self.model.clock.covers(source, timestamp_of(stamp))
         return covered and position < self.model.log.durable
 
@@ -74,7 +79,7 @@ class Follower:
         The others are not checked. A node that catches up holds all that it receives until
         the clock moves.
         """
-        progress = (self.model.clock.revision, self.model.log.durable)
+        progress = self._progress()
         if progress != self._scanned:
             self._scanned = progress
             sources = [source for source, held in self._held.items() if self._is_final(held[0])]

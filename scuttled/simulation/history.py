@@ -11,7 +11,7 @@ from scuttled.protocol.link import Link
 from scuttled.replica.change import CLEAR, DELETED, parse, slot_of
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.slots import Slots
-from scuttled.replica.update import Source, Update, source_text, timestamp_of
+from scuttled.replica.update import Source, Update, node_of, source_text, timestamp_of
 from scuttled.trust.invitations import Invitation, read_line
 from scuttled.trust.trust import KEYS, Statement, Trust, read_statement, short_key
 
@@ -57,6 +57,10 @@ class History:
     def count(self) -> int:
         """Number of updates that were ever written."""
         return len(self._all_updates)
+
+    def is_new_life(self, source: Source, node: Node) -> bool:
+        """Return True if `source` is a life of the node that has not written yet."""
+        return node_of(source) == node.author.node_id and source not in self._writers
 
     def find(self, model: str, source: Source, time: int) -> Update | None:
         """Return the update with that rank, or None if none was written."""
@@ -225,7 +229,10 @@ class Witness:
         self.history.claim(self.node.author.source, self.name)
         for name, model in self.node.models.items():
             for position, record, source in model.log.entries(self._positions.get(name, 0)):
-                if source in self.sources:
+                # A lease whose end is moved gets a life of its own: see node/expiry.
+                if source in self.sources or self.history.is_new_life(source, self.node):
+                    self.sources.add(source)
+                    self.history.claim(source, self.name)
                     self.history.add(name, Update.of(record, source), slot_of(record), position + 1)
                 else:
                     self.history.check_known(name, record, source)

@@ -311,6 +311,17 @@ def test_an_expiry_is_sent_by_one_of_two_nodes(pair):
     assert reader.read(later) == [("expire", "j")]
 
 
+def test_a_key_that_a_wrong_clock_had_hidden_is_sent_again_by_another_node(pair):
+    a, b, reader = pair
+    default(a).put("k", TEXT, b"v", WALL, ttl_ms=3_600_000)
+    sync(a, b)
+    reader.read()
+    wrong = Instant(0.0, WALL + 7_200_000)
+    a.expire(wrong.wall_ms)
+    assert reader.read(wrong) == [("expire", "k")]
+    assert [row[:2] for row in reader.move(b)] == [("set", "k")]
+
+
 def test_a_cursor_without_a_clock_or_of_another_cluster_gives_a_reset(pair):
     _, b, reader = pair
     reader.position = WatchPosition(reader.position.cursor)

@@ -1,9 +1,9 @@
-"""Timekeeping: which clocks a node believes, and what happens to leases when a clock is set."""
+"""Timekeeping: which clocks a node believes."""
 
 from math import inf
 
 import pytest
-from support.scenes import SKEW_MS, WALL, Line, a_map, a_node, linked, pull, put
+from support.scenes import SKEW_MS, WALL, Line, a_node, linked
 
 from scuttled.node.timekeeping import (
     CLOCKS_MAX,
@@ -12,8 +12,6 @@ from scuttled.node.timekeeping import (
     SETTLE_S,
     SLOW_SETTLE_S,
     Timekeeping,
-    keep_ended,
-    renew_leases,
 )
 from scuttled.replica.update import Instant
 
@@ -125,69 +123,6 @@ def test_a_node_reports_its_future_and_what_it_waits_for():
     note_clocks(time, 0, 5)
     assert "once most peers' clocks agree" in time.future
     assert time.trouble == time.future
-
-
-def leased(at_ms, ttl_ms=60_000):
-    model = a_map()
-    put(model, "k", wall_ms=at_ms, ttl_ms=ttl_ms)
-    return model
-
-
-@pytest.mark.parametrize("before_ms", [0, WALL - YEAR, WALL - 60_000, WALL + YEAR])
-def test_a_lease_keeps_what_was_left_of_it_when_the_clock_is_set(before_ms):
-    """The clock is set from 1970 by NTP, for example, or back after it was ahead."""
-    model = leased(before_ms)
-    assert renew_leases(model, 0, WALL - before_ms - 10_000, WALL) == 1
-    assert model.find("k", WALL).expires_ms == WALL + 50_000
-
-
-def test_a_lease_of_an_earlier_start_is_renewed_if_the_clock_was_wrong():
-    """Otherwise, the lease was set by a clock that was right."""
-    model = leased(WALL)
-    assert renew_leases(model, model.log.end, WALL, WALL + 1000) == 0
-    assert model.lookup(b"k").expires_ms == WALL + 60_000
-    model = leased(5000)
-    assert renew_leases(model, model.log.end, WALL - 10_000, WALL) == 1
-    assert model.lookup(b"k").expires_ms == WALL + 55_000
-
-
-def test_ended_and_endless_leases_and_those_of_other_nodes_are_not_renewed():
-    assert renew_leases(leased(WALL, 1000), 0, YEAR, WALL + YEAR + 1000) == 0
-    assert renew_leases(leased(WALL, 0), 0, YEAR, WALL + YEAR) == 0
-    model = a_map(2)
-    pull(model, leased(WALL))
-    assert renew_leases(model, 0, YEAR, WALL + YEAR) == 0
-
-
-@pytest.mark.parametrize(
-    ("back_ms", "leapt", "shown", "written"),
-    [
-        (0, range(0), False, False),
-        (HOUR // 2, range(0), False, True),
-        (HOUR // 2, None, False, True),
-        (YEAR, range(WALL), False, True),
-        (YEAR, None, False, False),
-        # A clock that leapt had ended it.
-        (HOUR // 2, range(WALL - HOUR, WALL + 1), False, False),
-        (YEAR, range(WALL - YEAR, WALL + 1), True, False),
-    ],
-)
-@pytest.mark.parametrize("number", [1, 2])
-def test_a_lease_that_time_has_ended_is_not_shown_again(back_ms, leapt, shown, written, number):
-    """The node that set it writes it again as ended, for nodes that have not seen its end."""
-    model = a_map(number)
-    pull(model, leased(WALL - 1000, 1000))
-    assert model.expire(WALL) == 1
-    now_ms = WALL - back_ms
-    written = written and number == 1
-    assert keep_ended(model, now_ms, leapt) == (shown or written)
-    model.expire(now_ms)
-    assert (model.find("k", now_ms) is not None) == shown
-    assert model.count == shown
-    assert (model.next_expiry_ms() is not None) == shown, "it ends when its time has come"
-    other = a_map(3)
-    pull(other, model)
-    assert (other.find("k", now_ms) is None) == (written or not back_ms)
 
 
 def test_a_node_that_dials_itself_does_not_confirm_its_own_clock():

@@ -1,0 +1,224 @@
+"""Expiry of leases, that is keys with a TTL and entries with `--keep`, when clocks may be wrong.
+
+The end of a lease is a time on the wall clock. Each node hides a lease when its own clock shows
+that time. It sends nothing, so a wrong clock hides leases only on its own machine.
+
+*The trusted time* ignores steps of the wall clock: it advances with the steady clock, and at a
+start it continues where the last run ended. It takes over the time of the wall clock once that is
+confirmed, by linked peers, or on a node without other members by a long wait. A lease that has
+ended by the trusted time stays ended, and only such a lease is collected. One that only the wall
+clock has hidden is shown again when that clock is set back.
+
+*Moving an end.* A lease that was set before a step of the clock ends too early or too late. The
+node corrects its own leases if no peer can have relied on their end: they were never sent, or were
+set before the machine knew the time. The copy keeps its timestamp, under a higher life of this node
+that is used for nothing else. It therefore outranks the original, and loses to all that the
+original loses to (I2).
+
+Differences up to `max_clock_skew` are ignored, as they are between nodes.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from hashlib import blake2b
+
+from scuttled.errors import Refused
+from scuttled.membership.membership import Membership
+from scuttled.node.timekeeping import PLAUSIBLE_MS
+from scuttled.replica.change import Slot
+from scuttled.replica.hlc import LIFE_MAX
+from scuttled.replica.slots import Slots
+from scuttled.replica.update import TICKS_PER_MS, Instant, Source, life_of, make_source, node_of
+
+# Peers have to agree for `keep_deleted` to confirm a clock. A node without other members waits this
+# many times as long.
+ALONE_WAITS = 10
+STEPS_MAX = 64  # steps of the clock that wait for a confirmation (I7)
+
+
+class Expiry:
+    """Ends the leases of one node. `changed` is called with each model whose log has changed."""
+
+    def __init__(
+        self,
+        models: Callable[[], Iterable[Slots]],
+        members: Membership,
+        changed: Callable[[Slots], None],
+    ) -> None:
+        self._models = models
+        self._members = members
+        self._changed = changed
+        self._author = members.author
+        # The wall clock minus the trusted time. It is 0 while the wall clock is confirmed.
+        self.doubt_ms = 0
+        # Since when all that can confirm the wall clock do so, or None if they do not.
+        self._agreed_s: float | None = None
+        # True if a linked peer had the same time at the last call of `compare`.
+        self._has_witness = False
+        # The part of `doubt_ms` that no linked peer supported at the last call of `expire`.
+        self._disputed_ms = 0
+        # Own leases above this timestamp have an end that fits the present wall clock.
+        self.right_after = 0
+        # Own updates up to this timestamp may have been sent to a peer.
+        self._sent = 0
+        # The steps that leases were not moved by yet: the last timestamp before each, and its size.
+        self._steps: list[tuple[int, int]] = []
+        # The wall clock and the last timestamp at the previous call of `follow_clock`.
+        self._previous = (0, 0)
+
+    @property
+    def _skew_ms(self) -> int:
+        return self._members.settings.max_skew_ms
+
+    def begin(self, wall_ms: int) -> None:
+        """Continue the trusted time of the last run. Call this before anything is written."""
+        self.right_after = self._sent = last = self._author.hlc.last
+        trusted_ms = self._members.trusted_ms
+        if trusted_ms:
+            self._revive(wall_ms, trusted_ms)
+        else:
+            trusted_ms = max(last // TICKS_PER_MS, *(model.expired_ms for model in self._models()))
+        self._set_doubt(wall_ms - trusted_ms if trusted_ms else 0, wall_ms)
+
+    def expire(self, wall_ms: int) -> bool:
+        """Hide the leases whose time is over. Returns True if a dispute about the time has changed.
+
+        Readers that wait at a hidden lease may then go on: see `Slots.is_disputed`.
+        """
+        before_ms = self._disputed_ms
+        self._disputed_ms = 0 if self._has_witness else max(self.doubt_ms, 0)
+        for model in self._models():
+            model.agreed_ms = wall_ms - self._disputed_ms
+            if model.expire(wall_ms):
+                self._changed(model)
+        return self._disputed_ms != before_ms
+
+    # --- the trusted time ---
+
+    def follow_clock(self, wall_ms: int, step_ms: int, *, is_linked: bool) -> None:
+        """Adjust to the wall clock, which was set by `step_ms` since the previous call."""
+        last = self._author.hlc.last
+        (previous_ms, previous_last), self._previous = self._previous, (wall_ms, last)
+        if is_linked:
+            self.note_link()
+        if step_ms < 0:  # What was over by the old time is ended, even if it was not hidden yet.
+            for model in self._models():
+                while model.expire(wall_ms - step_ms):
+                    self._changed(model)
+        if not step_ms:
+            return
+        had_doubt = self.doubt_ms != 0
+        self._set_doubt(self.doubt_ms + step_ms, wall_ms)
+        if abs(step_ms) > self._skew_ms:
+            self._has_witness = False
+            # Writes between the step and this call have used the new time, if it is later.
+            earliest_new = (previous_ms + step_ms) * TICKS_PER_MS
+            if previous_last < earliest_new:
+                last = min(last, earliest_new - 1)
+            if len(self._steps) == STEPS_MAX:  # Give up on the leases that were set until now.
+                self._steps.clear()
+                self._sent = last
+            self._steps.append((last, step_ms))
+            self.right_after = last
+            is_alone = self._members.count(wall_ms) == 1
+            if is_alone or wall_ms - step_ms < PLAUSIBLE_MS:
+                self.move_ends(wall_ms)
+        if had_doubt:
+            self._revive(wall_ms, wall_ms - self.doubt_ms)
+
+    def compare(self, now: Instant, agreeing: Collection[bool], *, has_witness: bool) -> None:
+        """Confirm the wall clock if it is time to.
+
+        `agreeing` says for each peer with an independent clock whether it agrees with ours.
+        `has_witness` is True if any linked peer agrees, even one on this machine.
+        """
+        self._has_witness = has_witness
+        if any(agreeing):
+            self.move_ends(now.wall_ms)
+        if not self.doubt_ms:
+            return
+        members = self._members
+        others = [member.node_id for member in members.others(now.wall_ms)]
+        # Members that reject our time are down, as seen from here.
+        if others and not (agreeing and all(agreeing) and not any(map(members.is_down, others))):
+            self._agreed_s = None
+        elif self._agreed_s is None:
+            self._agreed_s = now.mono_s
+        else:
+            wait_ms = members.settings.collect_age_ms * (1 if others else ALONE_WAITS)
+            if (now.mono_s - self._agreed_s) * 1000 >= wait_ms:
+                self._set_doubt(0, now.wall_ms)
+
+    def _set_doubt(self, doubt_ms: int, wall_ms: int) -> None:
+        self.doubt_ms = doubt_ms if abs(doubt_ms) > self._skew_ms else 0
+        self._agreed_s = None
+        # The next start takes the latest timestamp for the trusted time, unless this is saved.
+        is_ahead = self._author.hlc.last // TICKS_PER_MS > wall_ms + self._skew_ms
+        self._members.trusted_ms = wall_ms - self.doubt_ms if self.doubt_ms > 0 or is_ahead else 0
+
+    def _revive(self, wall_ms: int, trusted_ms: int) -> None:
+        """Show the hidden leases again that have time left, by both clocks."""
+        latest_ms = max(wall_ms, trusted_ms)
+
+        def has_time_left(lease: Slot) -> bool:
+            # A lease that was set at a later time was set by the same clock that has ended it.
+            is_later = latest_ms < lease.timestamp // TICKS_PER_MS <= lease.expires_ms
+            end_ms = lease.expires_ms + min(self._shift_ms(lease), 0)
+            return end_ms > latest_ms and not is_later
+
+        for model in self._models():
+            if model.revive(has_time_left):
+                self._changed(model)
+
+    # --- moving ends ---
+
+    def note_link(self) -> None:
+        """Record that a peer may have all that was written until now."""
+        self._sent = self._author.hlc.last
+
+    def note_restamped(self, limit: int) -> None:
+        """Record that the updates above the timestamp `limit` were written again."""
+        self.right_after = min(self.right_after, limit)
+        self.note_link()
+
+    def _shift_ms(self, lease: Slot) -> int:
+        """Return by how much the end of a lease has to be moved."""
+        time = lease.timestamp
+        if not self._steps or node_of(lease.source) != self._author.node_id:
+            return 0
+        had_no_time = min(time // TICKS_PER_MS, lease.expires_ms) < PLAUSIBLE_MS
+        if not (time > self._sent or had_no_time):
+            return 0
+        shift_ms = sum(step_ms for last, step_ms in self._steps if time <= last)
+        return shift_ms if abs(shift_ms) > self._skew_ms else 0
+
+    def move_ends(self, wall_ms: int) -> None:
+        """Move the ends of own leases by the steps of the clock, which is taken to be right now."""
+        if not self._steps or wall_ms < PLAUSIBLE_MS:
+            return
+        trusted_ms = wall_ms - self.doubt_ms
+        for model in self._models():
+            old_end = model.log.end
+            for lease in sorted(model.leases(), key=lambda lease: lease.timestamp):
+                shift_ms = self._shift_ms(lease)
+                end_ms = max(lease.expires_ms + shift_ms, 1)
+                if not shift_ms or max(end_ms, lease.expires_ms) <= wall_ms:
+                    continue
+                if shift_ms > 0 and model.has_expired(lease.slot):
+                    if lease.expires_ms <= trusted_ms < PLAUSIBLE_MS:
+                        continue  # It ended in an earlier run, and each run starts in 1970.
+                with suppress(Refused):  # The clock of the model has no room for a source.
+                    model.adopt(lease.ending(end_ms), lease.timestamp, self._above(lease, wall_ms))
+            if model.log.end > old_end:
+                self._changed(model)
+        self._steps.clear()
+        self.right_after = min(self.right_after, self._sent)
+
+    def _above(self, lease: Slot, wall_ms: int) -> Source:
+        """Return the source for the copy of a lease: a higher life, new for each correction."""
+        seed = b"%s %d" % (self._members.settings.incarnation, wall_ms)
+        draw = int.from_bytes(blake2b(lease.source + seed, digest_size=8).digest())
+        life = life_of(lease.source)
+        # A short way up leaves room for further corrections.
+        life += 1 + draw % ((LIFE_MAX - life) // 16 + 1)
+        return make_source(self._author.node_id, min(life, LIFE_MAX))
