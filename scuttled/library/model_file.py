@@ -23,7 +23,7 @@ from scuttled.replica.default_author import wall_ms
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.sources import check_together
-from scuttled.replica.update import TICKS_PER_MS, Source, Stamp, stamp
+from scuttled.replica.update import TICKS_PER_MS, TIMESTAMP_MAX, Source, Stamp, stamp
 from scuttled.replica.version_vector import Clock
 from scuttled.whole_file import replacing, sync_folder
 
@@ -94,25 +94,28 @@ def replace_file(path: Path, data: bytes, suffix: str = "new") -> None:
     sync_folder(path.parent)
 
 
-def load(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> int:
+def load(
+    model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes], *, future: bool = False
+) -> int:
     """Merge a file that `save` wrote into a model. Returns the number of updates that were new.
 
     Warns of UncheckedFile if the file is so old that it has no checksum. Raises DataError, without
     a change to the model, if the file
 
     * is damaged, incomplete or of another data type
-    * has updates from the future, or without a valid signature
+    * has updates without a valid signature, or from the future unless `future` is true
     * has forgotten deletions that the model may not know
     * would give the model too many sources
     """
     if isinstance(file, str | os.PathLike):
         with Path(file).open("rb") as opened:
-            return load(model, opened)
+            return load(model, opened, future=future)
+    limit = stamp(TIMESTAMP_MAX if future else latest_time())
     # Read into a scratch model first, so that an invalid file changes nothing.
     scratch = type(model)(model.name, Author(model.author.node_id, now_ms=wall_ms))
     scratch.author.verifier = model.author.verifier
     try:
-        _read_into(scratch, file)
+        _read_into(scratch, file, limit)
     except RemoteProtocolError as error:
         raise DataError(f"not a saved {model.data_type}: {error.message}") from None
     if model.log.live and not model.clock.covers_all(scratch.floor.items()):
@@ -132,13 +135,13 @@ def load(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> int:
     model.floor.merge(scratch.floor.items())
     old_end = model.log.end
     runs = [(update.source, [update.record]) for update in scratch.history(Clock())]
-    model.receive(runs, _latest_stamp())
+    model.receive(runs, limit)
     model.clock.merge(scratch.clock.items())
     model.commit(())
     return model.log.end - old_end
 
 
-def _read_into(model: Scuttlebutt, file: IO[bytes]) -> None:
+def _read_into(model: Scuttlebutt, file: IO[bytes], limit: Stamp) -> None:
     """Read a file into an empty model. Raises RemoteProtocolError or DataError if invalid."""
     prefix_hash = blake2b()  # of all frames before the present one
     is_complete = False  # True after the last frame
@@ -157,9 +160,12 @@ def _read_into(model: Scuttlebutt, file: IO[bytes]) -> None:
             if message.commit is not None:
                 is_complete = True
                 _verify_checksum(prefix_hash, frame, message)
-            received = model.receive(message.runs, _latest_stamp())
+            received = model.receive(message.runs, limit)
             if received.refused:
-                raise DataError(f"{received.refused} updates are stamped in the future")
+                raise DataError(
+                    f"{received.refused} updates are stamped in the future",
+                    hint="if the clock of this machine is right: load(model, file, future=True)",
+                )
             if received.doubted:
                 raise DataError(f"rejected updates: {', '.join(received.doubted)}")
             if message.commit is not None:
@@ -207,6 +213,6 @@ def _oversize(_: bytes, size: int, limit: int) -> RemoteProtocolError:
     return RemoteProtocolError(f"frame of {size} bytes (at most {limit})")
 
 
-def _latest_stamp() -> Stamp:
-    """Return the highest stamp that may be accepted now (I9)."""
-    return stamp((wall_ms() + MAX_SKEW_MS) * TICKS_PER_MS)
+def latest_time() -> int:
+    """Return the highest timestamp that may be accepted now (I9)."""
+    return (wall_ms() + MAX_SKEW_MS) * TICKS_PER_MS

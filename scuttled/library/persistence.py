@@ -18,6 +18,7 @@ cleanly and left exactly these files in this place. Otherwise it takes a new ran
 import json
 import os
 import secrets
+import warnings
 from collections.abc import Mapping
 from hashlib import file_digest, sha256
 from pathlib import Path
@@ -25,15 +26,18 @@ from typing import Any, NamedTuple, Self, TypeVar
 from zlib import crc32
 
 from scuttled.errors import DataError, UsageError
-from scuttled.library.model_file import dump, load, replace_file
+from scuttled.library.model_file import MAX_SKEW_MS, dump, latest_time, load, replace_file
 from scuttled.models.registry import check_name
-from scuttled.replica.default_author import new_author, same_author
+from scuttled.node.clock_repair import RESTAMP_MARGIN_MS, take_back
+from scuttled.node.timekeeping import CATCH_UP_MS
+from scuttled.replica.default_author import new_author, same_author, wall_ms
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import Scuttlebutt
-from scuttled.replica.update import TIMESTAMP_MAX
+from scuttled.replica.update import TICKS_PER_MS, TIMESTAMP_MAX
 from scuttled.storage.directory import FILE as DATABASE
 from scuttled.storage.directory import Directory, Identity
 from scuttled.storage.storage import another_life
+from scuttled.units import format_duration
 from scuttled.whole_file import read_text
 
 SUFFIX = ".model"
@@ -129,7 +133,7 @@ class StateDirectory:
         """Return the model with that name, with its saved content.
 
         Raises DataError if the name is not valid, or if its file is damaged or of another type.
-        Raises UsageError if it is already open as another type.
+        Raises UsageError if it is already open as another type. Warns if `ahead_ms` is not 0.
         """
         self._check_open()
         check_name(name)
@@ -138,12 +142,40 @@ class StateDirectory:
             model = kind(name, self.author)
             file = self.path / f"{name}{SUFFIX}"
             if file.exists():
-                load(model, file)
+                load(model, file, future=True)
             self._models[name] = model
+            if self.ahead_ms:
+                warnings.warn(
+                    f"{self.path} has timestamps {format_duration(self.ahead_ms / 1000)} ahead of "
+                    "the clock, so peers reject this program's writes. If the clock is right, open "
+                    "all models and call restamp() on the StateDirectory",
+                    stacklevel=2,
+                )
             return model
         if not isinstance(opened, kind):
             raise UsageError(f"'{name}' is open as a {opened.data_type}, not a {kind.data_type}")
         return opened
+
+    @property
+    def ahead_ms(self) -> int:
+        """How far the author's timestamps are ahead of the clock, if peers reject them; else 0."""
+        ahead_ms = self.author.hlc.last // TICKS_PER_MS - wall_ms()
+        return ahead_ms if ahead_ms > MAX_SKEW_MS + RESTAMP_MARGIN_MS + CATCH_UP_MS else 0
+
+    def restamp(self) -> int:
+        """Write the updates again that a wrong clock has stamped in the future, and save them.
+
+        Returns how many of them are the author's own. Call this only if the clock is right now.
+        It corrects the open models, and raises UsageError while one of them is replicated.
+        """
+        self._check_open()
+        if any(model.streams for model in self._models.values()):
+            raise UsageError("restamp() has to be called before replicate()")
+        if not self.ahead_ms:
+            return 0
+        report, *_ = take_back(self._models.values(), self.author, wall_ms(), latest_time())
+        self.save()
+        return report.issued_count
 
     def save(self) -> None:
         """Write all open models to disk. Each file is replaced as a whole."""

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 from support.mutate import flipped
 
-from scuttled import Counter, Map, Set, StateDirectory, new_author, save, signing_author
+from scuttled import Counter, Map, Set, StateDirectory, load, new_author, save, signing_author
 from scuttled.errors import DataError, UsageError
 
 
@@ -43,6 +43,36 @@ def test_new_writes_win_though_the_clock_was_set_back(tmp_path):
         again = state.open(Map, "one")
         again["k"] = "after"
         assert again["k"] == "after"
+
+
+def run_a_year_ahead(path):
+    with StateDirectory(path) as state:
+        model = state.open(Map, "m")
+        model["right"] = 1
+        ahead_ms = state.author.now_ms() + 365 * 86_400_000
+        state.author.now_ms = lambda: ahead_ms
+        model["ahead"] = 2
+
+
+def test_a_state_from_the_future_opens_with_a_warning_and_can_be_restamped(tmp_path):
+    run_a_year_ahead(tmp_path)
+    with StateDirectory(tmp_path) as state:
+        with pytest.warns(UserWarning, match="call restamp"):
+            model = state.open(Map, "m")
+        right = model.lookup(b"right")
+        assert state.restamp() == 1
+        assert model.lookup(b"right") == right
+    with StateDirectory(tmp_path) as state:
+        assert dict(state.open(Map, "m")) == {"right": 1, "ahead": 2}
+        assert state.ahead_ms == 0
+
+
+def test_a_file_from_the_future_is_loaded_only_on_request(tmp_path):
+    run_a_year_ahead(tmp_path)
+    with pytest.raises(DataError) as raised:
+        load(Map("m"), tmp_path / "m.model")
+    assert "future=True" in raised.value.hint
+    assert load(Map("m"), tmp_path / "m.model", future=True) == 2
 
 
 def crash(path):
