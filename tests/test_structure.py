@@ -51,7 +51,7 @@ HOMES = {
     "tomllib": {"config.file"},
     "subprocess": {"runtime.children"},
     "click": {"cli", "__main__"},
-    "sqlite3": {"storage"},
+    "sqlite3": {"storage", "simulation.scenarios"},
     "cryptography": {"transport.keys", "transport.certificates"},
     "jinja2": {"cli.state_template"},
     "numpy": {"paper"},

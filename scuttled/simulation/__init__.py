@@ -19,11 +19,19 @@ the same bytes at the same times, in any process.
     admission  invites and expels machines
     history    records all writes and invitations, and checks nodes against them
 
+*The life of a fleet* (`--scenarios`) is a second kind of run. It is judged only by what users see.
+
+    ledger     records what clients asked, were told and saw, and judges the result
+    scenarios  the operator, who adds, retires and restores machines
+    members    daemons, library programs and npm peers, by their public interfaces
+    site       their machines and network
+
 `tests/support/nodes` runs nodes and links without I/O. That is much faster, so it searches for rare
 gaps in the rules of replication.
 """
 
 from scuttled.simulation.history import Violation
+from scuttled.simulation.scenarios import SCENARIOS, named_scenarios
 from scuttled.simulation.trial import SAFETY_S, Outcome, Plan, Summary, Trial, run_many, run_one
 from scuttled.simulation.world import ALL, DESCRIPTIONS, Faults
 
@@ -31,12 +39,14 @@ __all__ = [
     "ALL",
     "DESCRIPTIONS",
     "SAFETY_S",
+    "SCENARIOS",
     "Faults",
     "Outcome",
     "Plan",
     "Summary",
     "Trial",
     "Violation",
+    "named_scenarios",
     "run_many",
     "run_one",
 ]

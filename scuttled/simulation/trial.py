@@ -27,6 +27,7 @@ import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import combinations
@@ -42,11 +43,14 @@ from scuttled.replica.change import slot_of
 from scuttled.replica.fingerprint import fingerprint
 from scuttled.replica.slots import Slots
 from scuttled.replica.version_vector import Clock
+from scuttled.runtime.error_text import first_error
 from scuttled.simulation.admission import Admission
 from scuttled.simulation.history import Violation, Written
 from scuttled.simulation.machine import Machine
 from scuttled.simulation.nemesis import Nemesis
 from scuttled.simulation.network import PIPE_BYTES
+from scuttled.simulation.scenarios import Operator, drawn_scenarios
+from scuttled.simulation.site import VirtualSite, virtual_process
 from scuttled.simulation.workload import (
     CLASH,
     TTL_MAX_S,
@@ -156,9 +160,7 @@ class Trial:
         Raises Violation, whose message begins with the seed. `outcome` is complete in that case,
         too.
         """
-        shm = Path("/dev/shm")  # noqa: S108 (in memory, if this computer has it)
-        parent = shm if shm.is_dir() else None
-        with tempfile.TemporaryDirectory(prefix="scuttled-", dir=parent) as directory:
+        with _scratch_directory() as directory:
             self._directory = Path(directory)
             try:
                 run(self.world, self.seed, self._main)
@@ -488,6 +490,53 @@ def _check_limit(what: str, size: int, limit: int) -> None:
         raise Violation(f"{what}: {size} (allowed: at most {limit})")
 
 
+# --- the life of a fleet ---
+
+
+def run_fleet(seed: int, scenarios: Sequence[str] = ()) -> Outcome:
+    """Return the outcome of what an operator does to a fleet, as its users see it.
+
+    Without `scenarios` the seed draws them. Naming those that it drew gives the same run.
+    """
+    rng = random.Random(seed)  # noqa: S311  (a simulation)
+    drawn = drawn_scenarios(rng)
+    outcome = Outcome(seed, 0, list(scenarios or drawn))
+    world = World(rng.getrandbits(64))
+
+    async def main(directory: Path) -> None:
+        with virtual_process(world.rng):
+            async with trio.open_nursery() as nursery:
+                operator = Operator(VirtualSite(world, directory, nursery), rng, outcome.faults)
+                try:
+                    await operator.run()
+                except* Violation as group:
+                    world.violate(str(first_error(group)))
+                finally:
+                    outcome.nodes, outcome.updates = (
+                        len(operator.names),
+                        len(operator.ledger.writes),
+                    )
+                    outcome.core = [member.name for member in operator.members]
+                    outcome.counts = {name: operator.counts[name] for name in outcome.faults}
+                    outcome.checks = dict(sorted(operator.checks.items()))
+                    outcome.virtual_s = trio.current_time()
+                    if world.violation is not None:
+                        names = ",".join(outcome.faults)
+                        story = f"{world.violation}\n{operator.ledger.story()}"
+                        outcome.violation = f"seed {seed}, scenarios {names}: {story}"
+                nursery.cancel_scope.cancel()
+
+    with _scratch_directory() as directory, suppress(Violation):
+        run(world, seed, partial(main, Path(directory)))
+    outcome.trace = world.trace
+    return outcome
+
+
+def _scratch_directory() -> tempfile.TemporaryDirectory[str]:
+    shm = Path("/dev/shm")  # noqa: S108 (in memory, if this computer has it)
+    return tempfile.TemporaryDirectory(prefix="scuttled-", dir=shm if shm.is_dir() else None)
+
+
 # --- many runs, on several cores ---
 
 CHUNK_SEEDS = 8  # seeds that a process receives at a time
@@ -501,6 +550,8 @@ class Plan:
     nodes: int = 0
     for_s: float = SAFETY_S
     faults: Faults | None = None
+    # Unless None, the life of a fleet is run instead, with these scenarios; (): drawn.
+    scenarios: tuple[str, ...] | None = None
 
 
 @dataclass(slots=True)
@@ -528,6 +579,8 @@ class Summary:
 
 def run_one(plan: Plan, seed: int) -> Outcome:
     """Return the outcome of one run. It includes the violation, if there was one."""
+    if plan.scenarios is not None:
+        return run_fleet(seed, plan.scenarios)
     trial = Trial(seed, nodes=plan.nodes, for_s=plan.for_s, faults=plan.faults)
     try:
         return trial.run()

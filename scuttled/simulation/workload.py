@@ -15,7 +15,6 @@ from scuttled.replica.change import TEXT, parse
 from scuttled.replica.update import Source, parse_source
 from scuttled.simulation.history import Violation
 from scuttled.simulation.machine import Machine
-from scuttled.simulation.network import SimulatedStream
 from scuttled.simulation.world import Faults
 
 MODELS = (DEFAULT_MODEL, DEFAULT_MODEL, "other")
@@ -46,7 +45,7 @@ class Disconnected(Exception):
 class ControlClient:
     """A connection to a daemon's control socket."""
 
-    def __init__(self, stream: SimulatedStream) -> None:
+    def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._frames = protocol.ControlFrames()
         self._received: list[protocol.Message] = []
@@ -78,7 +77,7 @@ class ControlClient:
                 raise Disconnected from None
             if not data:
                 raise Disconnected
-            self._received = list(self._frames.feed(data))
+            self._received = list(self._frames.feed(bytes(data)))
         return self._received.pop(0)
 
 

@@ -24,6 +24,7 @@ _LONG_S = 60.0  # a run with this much virtual time is slow, so it is announced
 _NODES_MAX = 64  # each node is a whole daemon in this process
 _OPTIONS_BY_MODE = {
     "a cluster": {"seeds", "nodes", "for", "faults", "jobs"},
+    "--scenarios": {"seeds", "scenarios", "jobs"},
     "--paper": {"plot"},
     "--spread": {"nodes"},
 }
@@ -37,6 +38,7 @@ def simulate(
     nodes: int | None = option("--nodes N", "Number of nodes [random].", range(2, 1 << 63)),
     for_s: float | None = option("--for D", "Virtual time with faults [8s].", seconds),
     faults: str | None = option("--faults A,B", "all, none, or names of faults [random]."),
+    scenarios: str | None = option("--scenarios A,B", "Run a fleet's life: random, all, or names."),
     jobs: int | None = option("--jobs N", "Number of processes [one per core].", POSITIVE),
     paper: str | None = option("--paper", "Repeat an experiment of the paper.", ("fig2", "flow")),
     spread: bool = option("--spread", "Measure how a write of each node spreads."),
@@ -49,6 +51,9 @@ def simulate(
     --nodes and --faults these are derived from the seed. --seeds runs many, one after the other on
     every core. In a pipe: lines of KIND (happened, checked), TIMES, FAULT, WHAT.
     `scuttled help simulation` lists all faults.
+
+    --scenarios plays what operators do instead: machines join, retire and are restored, clocks are
+    set. It checks only what clients see.
 
     --paper fig2 repeats the second figure of van Renesse et al. (2008): 128 nodes with 64 keys
     each, under a load that doubles for 50 s, with the paper's four orders and with ours. --paper
@@ -63,18 +68,20 @@ def simulate(
         scuttled simulate --seed 7
         scuttled simulate --seed 1 --nodes 4 --for 20s --faults cut,kill,power
         scuttled simulate --seeds 4 --nodes 3
+        scuttled simulate --scenarios restarts,deleting
         scuttled simulate --spread --nodes 200
         scuttled simulate --paper fig2 --plot fig2.svg
     """
     if paper and spread:
         raise UsageError("--paper and --spread cannot be used together")
-    mode = "--paper" if paper else "--spread" if spread else "a cluster"
+    kind = "a cluster" if scenarios is None else "--scenarios"
+    mode = "--paper" if paper else "--spread" if spread else kind
     options = {"seeds": seeds, "nodes": nodes, "for": for_s, "faults": faults, "jobs": jobs}
-    for name, value in {**options, "plot": plot}.items():
+    for name, value in {**options, "scenarios": scenarios, "plot": plot}.items():
         if value is not None and name not in _OPTIONS_BY_MODE[mode]:
             raise UsageError(f"--{name} cannot be used with {mode}")
     if not (paper or spread):
-        _simulate_cluster(settings, seed, seeds, nodes, for_s, faults, jobs)
+        _simulate_cluster(settings, seed, seeds, nodes, for_s, faults, scenarios, jobs)
         return
     path = None
     if paper:
@@ -115,6 +122,7 @@ def _simulate_cluster(
     nodes: int | None,
     for_s: float | None,
     faults: str | None,
+    scenarios: str | None,
     jobs: int | None,
 ) -> None:
     """Run one simulation, or one for each of `seeds`, and show what happened in them.
@@ -125,9 +133,11 @@ def _simulate_cluster(
         ALL,
         DESCRIPTIONS,
         SAFETY_S,
+        SCENARIOS,
         Faults,
         Plan,
         Summary,
+        named_scenarios,
         run_many,
         run_one,
     )
@@ -145,6 +155,12 @@ def _simulate_cluster(
     options = f"--for {plan.for_s:g}s" + (f" --nodes {plan.nodes}" if plan.nodes else "")
     if chosen is not None:
         options += f" --faults {','.join(chosen.names) or 'none'}"
+    expected = DESCRIPTIONS if chosen is None else {}  # what has to happen in many runs
+    if scenarios is not None:
+        named = {"random": (), "all": tuple(SCENARIOS)}.get(scenarios)
+        plan = Plan(scenarios=named_scenarios(scenarios.split(",")) if named is None else named)
+        options = f"--scenarios {scenarios}"
+        expected = {} if plan.scenarios else SCENARIOS
 
     if seeds is None:
         if plan.for_s >= _LONG_S:
@@ -154,10 +170,11 @@ def _simulate_cluster(
         if run.violation:
             hint = f"scuttled simulate --seed {seed} {options}"
             raise Refused(f"violated: {run.violation}", hint=hint)
-        settings.say(
-            f"{run.nodes} nodes, {format_duration(run.virtual_s)}, {run.updates:,} updates;"
-            f" a core of {len(run.core)} agreed after {format_duration(run.converged_s)}"
-        )
+        message = f"{run.nodes} nodes, {format_duration(run.virtual_s)}, {run.updates:,} updates"
+        if scenarios is None:
+            agreed = format_duration(run.converged_s)
+            message += f"; a core of {len(run.core)} agreed after {agreed}"
+        settings.say(message)
         settings.say(f"seed {seed}: all guarantees held, trace {run.trace}")
         return
 
@@ -170,8 +187,8 @@ def _simulate_cluster(
             if run.violation and len(summary.failed) <= _VIOLATIONS_SHOWN_MAX:
                 settings.say(f"violated: {run.violation}")
     _show_run(settings, summary)
-    if chosen is None and summary.runs >= _RUNS_FOR_ALL_FAULTS:
-        if missing := [name for name in DESCRIPTIONS if not summary.counts[name]]:
+    if summary.runs >= _RUNS_FOR_ALL_FAULTS:
+        if missing := [name for name in expected if not summary.counts[name]]:
             raise Refused(f"in {summary.runs:,} runs this never happened: {' '.join(missing)}")
     if summary.failed:
         raise Refused(
@@ -186,7 +203,7 @@ def _simulate_cluster(
 
 def _show_run(settings: Settings, result: "Outcome | Summary") -> None:
     """Print the faults and checks of a run, and how often each occurred."""
-    from scuttled.simulation import DESCRIPTIONS
+    from scuttled.simulation import DESCRIPTIONS, SCENARIOS
 
     if settings.json:
         output.emit({name: getattr(result, name) for name in result.__slots__})
@@ -194,8 +211,8 @@ def _show_run(settings: Settings, result: "Outcome | Summary") -> None:
         names = ("kind", "times", "fault", "what")
         counts = result.counts
         rows = [
-            ("happened", counts[name], name, DESCRIPTIONS[name])
-            for name in DESCRIPTIONS
+            ("happened", counts[name], name, description)
+            for name, description in (DESCRIPTIONS | SCENARIOS).items()
             if name in counts
         ]
         rows += [("checked", times, "", check) for check, times in sorted(result.checks.items())]

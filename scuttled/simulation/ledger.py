@@ -1,0 +1,444 @@
+"""A checker that takes the user's side: it knows what clients asked, were told and saw.
+
+It also knows what the operator did: which disk was put back, which clock was wrong, when machines
+were apart. It reads nothing of a node, so it can judge real daemons of any release, and it cannot
+excuse a result in the terms of the design.
+
+Clients use one map, one counter and one model of events. Values and payloads are unique, and each
+addition is another power of four. So whatever a member shows names the writes that it has.
+
+A write is *safe* if a member has acknowledged or shown it, and has not lost its state since. A
+write is *later* than another one if its member had that one, or if it was asked more than TIE_S
+afterwards. When all members are linked, `Ledger.judge` demands:
+
+* all show the same;
+* each key shows the result of a write, and no safe write of that key is later;
+* the counter has each safe addition once, and each listener got each safe event once.
+
+EXCEPTIONS lists all that is allowed beyond this. The code cites them by name.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple, TypeVar
+
+EXCEPTIONS = {
+    "tie": "Of two writes to one key that are less than 2 s apart and did not see each other, "
+    "either can win.",
+    "unsaved": "A machine that is killed can lose what it received from others in the last 2 s, "
+    "and receives it again from any machine that has it.",
+    "apart": "If machines were apart for longer than `forget_after`, or one was forgotten, had not "
+    "joined yet or is a program without a link, a write from that time can outlive a later "
+    "deletion or TTL of its key that never saw it.",
+    "newcomer": "What a machine deletes before its first link affects only its own writes.",
+    "clock": "A write made with a wrong clock can win, lose or expire as if it had been made at "
+    "the time on that clock, or when the clock was corrected.",
+    "lead": "While a clock is ahead, writes of all machines can count as later by that much, up to "
+    "`max_clock_skew`.",
+    "npm": "npm peers keep keys that have expired or whose model was dropped.",
+}
+TIE_S = 2.0
+UNSAVED_S = 2.0
+ADDITIONS_MAX = 31  # powers of four that fit into a counter
+STORY_LINES_MAX = 40
+
+EQUAL = "all linked members show the same"
+KEYS = "no write is lost, no deleted value is back, no older value wins"
+SUM = "a counter is the sum of its additions"
+EVENTS = "each event is kept once, and each listener got it once"
+
+T = TypeVar("T")
+
+
+@dataclass(eq=False, slots=True)
+class Write:
+    """A request of a client. Times are true seconds since the run began."""
+
+    member: str
+    verb: str  # set, del, drop (of the map, once for each key), add, emit or clear (of all events)
+    key: str = ""  # "" unless the map is written
+    value: str | int | None = None
+    ttl_s: float = inf
+    asked_s: float = 0.0
+    told_s: float = inf  # infinite until it is answered
+    # The writes of the same key that its member had when it was asked.
+    past: frozenset["Write"] = frozenset()
+    original: "Write | None" = None  # of an import: the write whose result was exported
+
+    def __str__(self) -> str:
+        verb = "import" if self.original else self.verb
+        ttl = f"--ttl {self.ttl_s:.0f}s" if self.ttl_s < inf else ""
+        words = " ".join(str(word) for word in (verb, self.key, self.value, ttl) if word)
+        return f"`{words}` ({self.member}, {self.asked_s:.2f} s)"
+
+
+class View(NamedTuple):
+    """What a member shows. None stands for a model that was not read."""
+
+    keys: Mapping[str, str]
+    total: int | None = None
+    events: Sequence[str] | None = None
+
+
+@dataclass(slots=True)
+class Holdings:
+    """What is known to be on one member."""
+
+    # Its writes, each with the time from which it survives a kill.
+    writes: dict[Write, float] = field(default_factory=dict)
+    heard: list[str] | None = None  # the events that its listener got; None without a listener
+
+
+@dataclass(slots=True)
+class WrongClock:
+    """A time in which the wall clock of a member was wrong."""
+
+    member: str
+    error_s: float  # positive if it was ahead
+    since_s: float
+    corrected_s: float = inf
+    until_s: float = inf  # when all members were in step again
+
+
+@dataclass(slots=True)
+class Split:
+    """A time in which not all members were linked."""
+
+    since_s: float
+    until_s: float = inf
+    has_forgotten: bool = False  # `scuttled forget` was run
+    outsiders: set[str] = field(default_factory=set)  # had not joined yet, or are programs
+
+
+class Ledger:
+    """The record of one run, and its judge."""
+
+    def __init__(self, now: Callable[[], float], *, forget_after_s: float, skew_s: float) -> None:
+        """`now` returns the true time. The other arguments are settings of the daemons."""
+        self._now = now
+        self._forget_after_s = forget_after_s
+        self._skew_s = skew_s
+        self.writes: list[Write] = []
+        self.holdings: defaultdict[str, Holdings] = defaultdict(Holdings)
+        self.npm_peers: set[str] = set()
+        self.excused: Counter[str] = Counter()  # how often the exception "apart" was needed
+        self._by_key: defaultdict[str, list[Write]] = defaultdict(list)
+        self._private: set[Write] = set()  # deletions before a first link, and what they deleted
+        self._clocks: list[WrongClock] = []
+        self._splits: list[Split] = []
+        self._story: list[tuple[float, str]] = []
+
+    # --- what clients asked, were told and saw ---
+
+    def asked(self, write: Write) -> Write:
+        """Record a request. Without `told` it may take effect, but need not."""
+        write.asked_s = self._now()
+        held = self.holdings[write.member].writes
+        write.past = frozenset(other for other in self._by_key[write.key] if other in held)
+        self.writes.append(write)
+        self._by_key[write.key].append(write)
+        return write
+
+    def imported(self, member: str, original: Write) -> Write:
+        """Record the request to write the result of `original` again, with the same end."""
+        write = Write(member, original.verb, original.key, original.value, original.ttl_s)
+        write.original = original
+        return self.asked(write)
+
+    def told(self, write: Write, *, never_linked: bool = False) -> None:
+        """Record that a write was acknowledged."""
+        write.told_s = self._now()
+        self.holdings[write.member].writes[write] = write.told_s
+        if never_linked and write.verb in ("del", "drop"):  # exception "newcomer"
+            self._private |= {write, *write.past}
+
+    def saw(self, member: str, view: View) -> None:
+        """Record what a member shows. If several writes would explain something, none counts."""
+        held = self.holdings[member].writes
+        shown = []
+        for key, writes in self._by_key.items():
+            if not key:
+                continue
+            if key in view.keys:
+                causes = [write for write in writes if write.value == view.keys[key]]
+            elif any(write in held and write not in self._private for write in writes):
+                causes = [w for w in writes if _may_remove(w) and w not in self._private]
+                if any(write.verb == "set" for write in causes):
+                    continue  # a wrong clock may hide a key with a TTL
+            else:
+                causes = []
+            if len(causes) == 1:
+                shown += [causes[0], *causes[0].past]
+        for write in self._by_key[""]:
+            if write.verb == "add" and view.total and _times_in(view.total, write):
+                shown.append(write)
+            elif write.value in (view.events or ()) and not write.original:
+                shown.append(write)
+        for write in shown:
+            held.setdefault(write, self._now() + UNSAVED_S)
+
+    def listens(self, member: str) -> list[str]:
+        """Return the list to which the listener of a member appends the events that it gets."""
+        holdings = self.holdings[member]
+        if holdings.heard is None:
+            holdings.heard = []
+        return holdings.heard
+
+    # --- what the operator did ---
+
+    def note(self, text: str) -> None:
+        """Add a line to the story that a violation is reported with."""
+        self._story.append((self._now(), text))
+
+    def copy(self, member: str, *, running: bool) -> Holdings:
+        """Return what a copy of a member's disk holds. Assign it to `holdings` to put it back."""
+        holdings = self.holdings[member]
+        until_s = self._now() if running else inf  # exception "unsaved"
+        writes = {write: at_s for write, at_s in holdings.writes.items() if at_s <= until_s}
+        return Holdings(writes, None if holdings.heard is None else list(holdings.heard))
+
+    def killed(self, member: str) -> None:
+        self.holdings[member].writes = self.copy(member, running=True).writes
+
+    def lost(self, member: str) -> None:
+        """Record that the state of a member is gone for good."""
+        self.holdings[member].writes = {}
+
+    def clock_set(self, member: str, error_s: float) -> None:
+        """Record the error that the wall clock of a member has from now on."""
+        for clock in self._clocks:
+            if clock.member == member:
+                clock.corrected_s = min(clock.corrected_s, self._now())
+        if error_s:
+            self._clocks.append(WrongClock(member, error_s, self._now()))
+
+    def split(self, *, outsiders: Collection[str] = (), forgotten: bool = False) -> None:
+        """Record that not all members are linked, from now until `whole`."""
+        if not self._splits or self._splits[-1].until_s < inf:
+            self._splits.append(Split(self._now()))
+        self._splits[-1].outsiders.update(outsiders)
+        self._splits[-1].has_forgotten |= forgotten
+
+    def whole(self) -> None:
+        """Record that all members are linked, and report that they are in step."""
+        periods: list[Split | WrongClock] = [*self._splits, *self._clocks]
+        for period in periods:
+            period.until_s = min(period.until_s, self._now())
+
+    # --- the order of writes ---
+
+    def _is_later(self, write: Write, other: Write) -> bool:
+        """Return True if `write` has to win over `other`."""
+        if write in other.past or write is other:
+            return False
+        if other in write.past:
+            return other.member == write.member or not self._corrections(other)
+        errors = [c.error_s for c in self._wrong_clocks(write)]  # exception "clock"
+        return write.asked_s + min([0.0, *errors]) > self._latest_s(other)
+
+    def _latest_s(self, write: Write) -> float:
+        """Return the latest time at which a write may count as made."""
+        made_s = max([write.told_s, *self._corrections(write)])  # exception "clock"
+        leads = [  # exception "lead"
+            min(clock.error_s, self._skew_s + TIE_S)
+            for clock in self._clocks
+            if clock.since_s <= write.told_s
+            and write.asked_s <= clock.until_s + min(clock.error_s, self._skew_s) + TIE_S
+        ]
+        return made_s + max([0.0, *leads]) + TIE_S  # exception "tie"
+
+    def _corrections(self, write: Write) -> list[float]:
+        """Return by when a write was accepted, if peers refused it as too far ahead."""
+        return [
+            clock.until_s
+            for clock in self._clocks
+            if clock.member == write.member
+            and clock.error_s > self._skew_s
+            and clock.since_s <= write.asked_s <= clock.until_s
+        ]
+
+    def _wrong_clocks(self, write: Write) -> list[WrongClock]:
+        return [
+            clock
+            for clock in self._clocks
+            if clock.member == write.member and clock.since_s <= write.asked_s <= clock.corrected_s
+        ]
+
+    def _ends_s(self, write: Write) -> tuple[float, float]:
+        """Return the earliest and the latest time at which the TTL of a write ends."""
+        write = write.original or write
+        errors = [0.0, *(clock.error_s for clock in self._wrong_clocks(write))]  # exception "clock"
+        return write.asked_s + write.ttl_s + min(errors), write.told_s + write.ttl_s + max(errors)
+
+    def _may_have_expired(self, write: Write) -> bool:
+        return self._ends_s(write)[0] <= self._now()
+
+    def _may_outlive(self, write: Write, removal: Write) -> bool:
+        """Return True if the exception "apart" lets `write` outlive a later deletion or TTL."""
+        if write in removal.past or removal in self._private:
+            return False
+        for split in self._splits:
+            if max(write.asked_s, removal.asked_s) > split.until_s:
+                continue
+            if write.member != removal.member and {write.member, removal.member} & split.outsiders:
+                if removal.asked_s > split.since_s - TIE_S:
+                    return True
+            is_long = min(split.until_s, self._now()) - split.since_s > self._forget_after_s
+            if (is_long or split.has_forgotten) and write.asked_s > split.since_s - TIE_S:
+                return True
+        return False
+
+    # --- the verdict ---
+
+    def judge(self, views: Mapping[str, View], *, compares: bool = True) -> Iterator[str]:
+        """Yield what is wrong with the views of all members, taken while they are linked.
+
+        Unless peers `compares` their content, the exception "apart" may apply to only some of them.
+        """
+        for member, view in views.items():
+            self.saw(member, view)
+        safe = {write for member in views for write in self.holdings[member].writes}
+        safe -= self._private
+        self.excused.clear()
+        for key in sorted({*self._by_key, *(k for view in views.values() for k in view.keys)}):
+            if key:
+                yield from self._judge_key(key, views, safe, compares=compares)
+        yield from self._judge_counter(views, safe)
+        yield from self._judge_events(views, safe)
+
+    def _judge_key(
+        self, key: str, views: Mapping[str, View], safe: set[Write], *, compares: bool
+    ) -> Iterator[str]:
+        writes = self._by_key[key]
+        is_kept_by_npm = any(w.ttl_s < inf or w.verb == "drop" for w in writes)  # exception "npm"
+        shown = _group(
+            {
+                member: view.keys.get(key)
+                for member, view in views.items()
+                if not (is_kept_by_npm and member in self.npm_peers)
+            }
+        )
+        required = [write for write in writes if write in safe]
+        removals = [
+            write
+            for write in writes
+            if write not in self._private and (write.verb != "set" or self._may_have_expired(write))
+        ]
+        history = f"; writes of {key}: {', '.join(map(str, writes))}"
+        may_differ = False
+        for value, members in shown.items():
+            if value is None:
+                lost = [w for w in required if not any(self._is_later(o, w) for o in required)]
+                is_removed = any(
+                    not any(self._is_later(write, removal) for write in required)
+                    for removal in removals
+                )
+                if required and not is_removed:
+                    write = (lost or required)[-1]
+                    yield f"a write is lost: {write} is missing on {members}{history}"
+                continue
+            causes = [write for write in writes if write.value == value]
+            faults = [self._fault_of(write, required, removals) for write in causes]
+            if all(faults):
+                fault = faults[-1] if faults else "a value was never written"
+                yield f"{fault}: {key} is {value} on {members}{history}"
+            may_differ |= not compares and any(
+                self._may_outlive(write, removal) and not self._is_later(write, removal)
+                for write in causes
+                for removal in removals
+            )
+        if len(shown) > 1 and not may_differ:
+            yield f"members differ: {key} is {_describe(shown)}{history}"
+
+    def _fault_of(self, write: Write, required: list[Write], removals: list[Write]) -> str:
+        """Return why the value of a write must not be shown, or "" if it may."""
+        if write in self._private:
+            return "a deleted value is back"
+        if self._ends_s(write)[1] < self._now():
+            return "a value has outlived its TTL"
+        outlived = [removal for removal in removals if self._may_outlive(write, removal)]
+        later = [other for other in required if self._is_later(other, write)]
+        for other in reversed(later):
+            # The removal that `write` outlived may have removed `other`, unless that had seen it.
+            if write in other.past or all(self._is_later(other, removal) for removal in outlived):
+                if other.verb == "set":
+                    return f"an older value has beaten {other}"
+                return f"a deleted value is back after {other}"
+        self.excused[write.key] += bool(later)
+        return ""
+
+    def _judge_counter(self, views: Mapping[str, View], safe: set[Write]) -> Iterator[str]:
+        totals = _group({m: view.total for m, view in views.items() if view.total is not None})
+        additions = [write for write in self._by_key[""] if write.verb == "add"]
+        for total, members in totals.items():
+            if not 0 <= total < 4 ** len(additions):
+                yield f"the counter is no sum of additions: {total} on {members}"
+            for write in additions:
+                times = _times_in(total, write)
+                if times > 1 or (write in safe and not times):
+                    yield f"an addition counts {times} times: {write} on {members}"
+        if len(totals) > 1:
+            yield f"members differ: the counter is {_describe(totals)}"
+
+    def _judge_events(self, views: Mapping[str, View], safe: set[Write]) -> Iterator[str]:
+        emitted = [write for write in self._by_key[""] if write.verb == "emit"]
+        clears = [write for write in self._by_key[""] if write.verb == "clear"]
+        required = {
+            write.value
+            for write in emitted
+            if write in safe
+            and not self._may_have_expired(write)
+            and all(self._is_later(write, clear) for clear in clears)
+        }
+        kept = {
+            member: view.events
+            for member, view in views.items()
+            if view.events is not None and member not in self.npm_peers
+        }
+        lists = {f"kept on {member}": events for member, events in kept.items()}
+        for member in views:
+            if (heard := self.holdings[member].heard) is not None:
+                lists[f"run by the listener on {member}"] = heard
+        first = {str(write.value): write for write in reversed(emitted)}
+        for where, events in lists.items():
+            for payload, times in Counter(events).items():
+                if payload not in first:
+                    yield f"an event was never emitted: {payload} is {where}"
+                elif times > 1:
+                    yield f"an event is repeated: {first[payload]} is {where} {times} times"
+            for payload, write in first.items():
+                if payload in required and payload not in events:
+                    yield f"an event is lost: {write} is not {where}"
+        contents = _group({member: " ".join(sorted(events)) for member, events in kept.items()})
+        if len(contents) > 1:
+            yield f"members differ: the events are {_describe(contents)}"
+
+    def story(self) -> str:
+        """Return the last things that the operator did, one in each line."""
+        return "\n".join(f"{at_s:8.2f} s  {text}" for at_s, text in self._story[-STORY_LINES_MAX:])
+
+
+def _may_remove(write: Write) -> bool:
+    return write.verb != "set" or write.ttl_s < inf
+
+
+def _times_in(total: int, addition: Write) -> int:
+    """Return how often a sum of powers of four contains an addition."""
+    assert isinstance(addition.value, int)
+    return total // addition.value % 4
+
+
+def _group(shown: Mapping[str, T]) -> dict[T, str]:
+    """Return the names of the members by what they show."""
+    return {
+        value: " ".join(member for member in shown if shown[member] == value)
+        for value in shown.values()
+    }
+
+
+def _describe(groups: Mapping[T, str]) -> str:
+    return ", ".join(
+        f"{'missing' if value is None else value} on {members}" for value, members in groups.items()
+    )

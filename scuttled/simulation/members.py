@@ -1,0 +1,410 @@
+"""The members of a fleet as their users know them: daemons, library programs and npm peers.
+
+Each can be written to and read, by its public interface only. They run on a `Site`, which is
+virtual (site.py) or consists of real processes (tests/support/real_site.py).
+"""
+
+import json
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    suppress,
+)
+from math import inf
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+import trio
+
+from scuttled.client import protocol
+from scuttled.errors import Refused
+from scuttled.library.persistence import StateDirectory
+from scuttled.library.replicate import replicate
+from scuttled.models.counter import Counter
+from scuttled.models.events import Events
+from scuttled.models.map import Map
+from scuttled.simulation.history import Violation
+from scuttled.simulation.ledger import View, Write
+from scuttled.simulation.workload import ControlClient, Disconnected
+
+MAP, COUNTER, EVENTS = "conf", "hits", "events"
+EVENT_NAME = "deploy"
+REDIAL_S = 0.5
+_BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
+
+
+class Settings(NamedTuple):
+    """The settings that all daemons of a fleet share."""
+
+    forget_after_s: float
+    links: int  # 0: only those that are configured
+    npm: bool  # whether they accept npm peers
+    folds: bool  # whether they fold their clocks as soon as possible
+    compares: bool  # whether they compare their content in the background
+    keep_deleted_s: float = 1.0
+    max_clock_skew_s: float = 5.0
+
+
+class Site(Protocol):
+    """Machines and the network between them. A machine exists once its name is used."""
+
+    def directory(self, name: str) -> Path:
+        """Return the state directory of a machine."""
+
+    def address(self, source: str, target: str) -> str:
+        """Return the address at which one machine reaches the daemon of another one."""
+
+    async def start(
+        self, name: str, settings: Settings, peers: Sequence[str], *, memory: bool
+    ) -> None:
+        """Start a daemon that dials the machines `peers`. Returns when it answers."""
+
+    async def stop(self, name: str, *, kill: bool) -> None:
+        """Stop a daemon by SIGTERM or SIGKILL."""
+
+    def paused(self, name: str) -> AbstractContextManager[None]:
+        """Keep a daemon from changing its files during the block, if it runs."""
+
+    async def control(self, name: str) -> trio.abc.Stream:
+        """Connect to the control socket of a daemon."""
+
+    async def dial(self, source: str, target: str, npm_model: str = "") -> trio.abc.Stream:
+        """Connect to a daemon's gossip port, or to its npm port for a model. Raises OSError."""
+
+    def cut_off(self, names: Sequence[str]) -> None:
+        """Break and refuse all connections between these machines and others."""
+
+    def reconnect(self, names: Sequence[str]) -> None:
+        """Undo `cut_off`."""
+
+    def set_clock(self, name: str, error_s: float) -> None:
+        """Set the wall clock of a machine so that it is ahead by `error_s`."""
+
+    def with_memory_snapshot(self, name: str) -> AbstractAsyncContextManager[None]:
+        """Take a snapshot of a running machine, and go back to it at the end of the block.
+
+        All its connections break at both moments.
+        """
+
+
+class Member(ABC):
+    """Something that holds the models of a fleet, and can write to them."""
+
+    verbs: Sequence[str] = ("set", "del", "add", "emit")
+    has_ttls = True
+
+    def __init__(self, site: Site, name: str) -> None:
+        self.site = site
+        self.name = name
+        self.is_running = False
+        self.never_linked = False  # it is known that it has had no link so far
+
+    def __str__(self) -> str:
+        return self.name
+
+    @abstractmethod
+    async def write(self, write: Write) -> bool:
+        """Carry out a write. Returns False if it had no effect."""
+
+    @abstractmethod
+    async def read(self, *, keys_only: bool = False) -> View:
+        """Return what it shows."""
+
+
+class DaemonMember(Member):
+    """A daemon, with a client and a listener on its machine."""
+
+    def __init__(self, site: Site, name: str, *, memory: bool = False) -> None:
+        super().__init__(site, name)
+        self.memory = memory
+        self.cursor = ""  # the content of its listener's cursor file
+        self._client: ControlClient
+        self._streams: list[trio.abc.Stream] = []
+        self._listening = trio.CancelScope()
+
+    async def connect(self, nursery: trio.Nursery, heard: list[str]) -> None:
+        """Connect the client, and start the listener. That appends its events to `heard`."""
+        self._client = await self._open()
+        self._listening = trio.CancelScope()
+        nursery.start_soon(self._listen, await self._open(), heard, self._listening)
+        self.is_running = True
+
+    async def disconnect(self) -> None:
+        self.is_running = False
+        self._listening.cancel()
+        while self._streams:
+            await self._streams.pop().aclose()
+
+    async def _open(self) -> ControlClient:
+        self._streams.append(await self.site.control(self.name))
+        client = ControlClient(self._streams[-1])
+        await client.request("hello", protocol=list(protocol.VERSIONS))
+        return client
+
+    async def _listen(
+        self, client: ControlClient, heard: list[str], scope: trio.CancelScope
+    ) -> None:
+        with scope, suppress(Disconnected):
+            await client.send("on", model=EVENTS, after=self.cursor)
+            while True:
+                for row in self._checked("on", await client.receive()).get("rows", ()):
+                    if scope.cancel_called:
+                        return
+                    if row[0] == "event":
+                        heard.append(row[4].decode())
+                    self.cursor = row[7]
+
+    def _checked(self, op: str, message: protocol.Message) -> protocol.Message:
+        if "error" in message:
+            raise Violation(f"{self} refused `{op}`: {message['error']['message']}")
+        return message
+
+    async def request(self, op: str, **fields: Any) -> protocol.Message:
+        """Return the answer to a request, which may be an error."""
+        try:
+            return await self._client.request(op, **fields)
+        except Disconnected:
+            raise Violation(f"{self} did not answer `{op}`") from None
+
+    async def ask(self, op: str, **fields: Any) -> Any:
+        """Return the answer to a request. An error is a violation."""
+        return self._checked(op, await self.request(op, **fields))["ok"]
+
+    async def call(self, model: str, operation: str, *args: object) -> Any:
+        return (await self.ask("call", model=model, operation=operation, args=args))["result"]
+
+    async def write(self, write: Write) -> bool:
+        match write.verb:
+            case "set":
+                ttl_ms = round(write.ttl_s * 1000) if write.ttl_s < inf else 0
+                value = str(write.value).encode()
+                await self.ask(
+                    "set", model=MAP, key=write.key, kind="text", value=value, ttl_ms=ttl_ms
+                )
+            case "del":
+                return bool((await self.ask("del", model=MAP, keys=[write.key]))["count"])
+            case "add":
+                await self.call(COUNTER, "add", write.value)
+            case "emit":
+                await self.call(EVENTS, "emit", EVENT_NAME, write.value)
+        return True
+
+    async def get(self, model: str) -> Any:
+        """Return a whole model, in the form that an export has."""
+        return json.loads((await self.ask("get", model=model, exact=True))["value"])
+
+    async def rows(self) -> list[list[Any]]:
+        """Return key, kind, value, revision, writer and expiry of all keys."""
+        await self._client.send("list", model=MAP, values=True)
+        rows: dict[str, list[Any]] = {}
+        while "end" not in (part := self._checked("list", await self._client.receive())):
+            rows |= {row[0]: row for row in part["rows"]}
+        return [row for row in rows.values() if row[1] != "deleted"]
+
+    async def read(self, *, keys_only: bool = False) -> View:
+        keys = json.loads((await self.ask("get", model=MAP))["value"])
+        if keys_only:
+            return View(keys)
+        events = [event["payload"] for event in await self.get(EVENTS)]
+        return View(keys, await self.get(COUNTER), events)
+
+
+class Guest(Member):
+    """A member that is not a daemon. It dials one daemon at a time."""
+
+    def __init__(self, site: Site, name: str) -> None:
+        super().__init__(site, name)
+        self.is_running = True
+        self.daemon = ""  # the one that it dials; "" while it is offline
+        self._scope = trio.CancelScope()
+        self._ended = trio.Event()
+
+    @property
+    @abstractmethod
+    def is_linked(self) -> bool: ...
+
+    @abstractmethod
+    async def _stay_linked(self) -> None: ...
+
+    def go_online(self, nursery: trio.Nursery, daemon: str) -> None:
+        self.daemon, self._scope, self._ended = daemon, trio.CancelScope(), trio.Event()
+        nursery.start_soon(self._run)
+
+    async def _run(self) -> None:
+        with self._scope:
+            await self._stay_linked()
+        self._ended.set()
+
+    async def go_offline(self) -> None:
+        if self.daemon:
+            self._scope.cancel()
+            await self._ended.wait()
+            self.daemon = ""
+
+    @asynccontextmanager
+    async def _connection(self) -> AsyncIterator[None]:
+        """Wrap one attempt to link. A failure is followed by a pause."""
+        with suppress(OSError, Refused, *_BROKEN):
+            yield
+        await trio.sleep(REDIAL_S)
+
+
+class Program(Guest):
+    """A program of the library, with a state directory."""
+
+    def __init__(self, site: Site, name: str) -> None:
+        super().__init__(site, name)
+        self._is_synced = False
+        self.open()
+
+    def open(self) -> None:
+        self._state = StateDirectory(self.site.directory(self.name))
+        self._map = self._state.open(Map, MAP)
+        self._counter = self._state.open(Counter, COUNTER)
+        self._events = self._state.open(Events, EVENTS)
+
+    def close(self) -> None:
+        self._state.close()
+
+    @property
+    def is_linked(self) -> bool:
+        return self._is_synced
+
+    async def link(self, stream: trio.abc.Stream, tail: bool = True) -> None:
+        """Replicate all models over a stream."""
+
+        def on_synced() -> None:
+            self._is_synced = True
+
+        try:
+            models = (self._map, self._counter, self._events)
+            await replicate(models, stream, tail=tail, name=self.name, on_synced=on_synced)
+        finally:
+            self._is_synced = False
+
+    async def _stay_linked(self) -> None:
+        while True:
+            async with self._connection():
+                await self.link(await self.site.dial(self.name, self.daemon))
+
+    async def write(self, write: Write) -> bool:
+        match write.verb:
+            case "set" if write.ttl_s < inf:
+                self._map.set(write.key, write.value, ttl_ms=round(write.ttl_s * 1000))
+            case "set":
+                self._map[write.key] = write.value
+            case "del":
+                return self._map.pop(write.key, None) is not None
+            case "add":
+                assert isinstance(write.value, int)
+                self._counter.add(write.value)
+            case "emit":
+                self._events.emit(EVENT_NAME, write.value)
+        return True
+
+    async def read(self, *, keys_only: bool = False) -> View:
+        events = [event["payload"] for event in self._events.events()]
+        return View(dict(self._map), self._counter.get(), events)
+
+
+NpmUpdate = list[Any]  # change, time in ms, id
+
+
+class NpmPeer(Guest):
+    """Speaks like a program with npm's `scuttlebutt/model` and `scuttlebutt/events`."""
+
+    verbs = ("set", "del", "emit")
+    has_ttls = False
+
+    def __init__(self, site: Site, name: str, heard: list[str]) -> None:
+        super().__init__(site, name)
+        self._heard = heard
+        self._clocks: dict[str, dict[str, float]] = {MAP: {}, EVENTS: {}}
+        self._keys: dict[str, NpmUpdate] = {}
+        self._events: list[NpmUpdate] = []
+        self._last_ms = 0.0
+        # For each model with a connection: the lines to send.
+        self._outboxes: dict[str, trio.MemorySendChannel[object]] = {}
+        self._synced: set[str] = set()
+
+    @property
+    def is_linked(self) -> bool:
+        return len(self._synced) == len(self._clocks)
+
+    def _apply(self, model: str, update: NpmUpdate) -> bool:
+        """Accept an update unless its source or its key has a later one, and pass it on."""
+        (name, value, *_), time_ms, source = update[:3]
+        if time_ms <= self._clocks[model].get(source, 0):
+            return False
+        self._clocks[model][source] = time_ms
+        if model == EVENTS:
+            self._events.append(update)
+            self._heard.append(value)
+        elif name in self._keys and self._keys[name][1:3] > update[1:3]:
+            return False
+        else:
+            self._keys[name] = update
+        if model in self._outboxes:
+            self._outboxes[model].send_nowait(update)
+        return True
+
+    async def _stay_linked(self) -> None:
+        async def share(model: str) -> None:
+            while True:
+                async with self._connection():
+                    async with await self.site.dial(self.name, self.daemon, model) as stream:
+                        await self._converse(model, stream)
+
+        async with trio.open_nursery() as nursery:
+            for model in self._clocks:
+                nursery.start_soon(share, model)
+
+    async def _converse(self, model: str, stream: trio.abc.Stream) -> None:
+        outbox, lines = trio.open_memory_channel[object](inf)
+        outbox.send_nowait({"id": self.name, "clock": dict(self._clocks[model])})
+
+        async def send() -> None:
+            with suppress(*_BROKEN):
+                async for line in lines:
+                    await stream.send_all(json.dumps(line).encode() + b"\n")
+
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(send)
+                with suppress(*_BROKEN):
+                    rest = b""
+                    async for data in stream:
+                        *received, rest = (rest + data).split(b"\n")
+                        for line in received:
+                            self._receive(model, json.loads(line), outbox)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._outboxes.pop(model, None)
+            self._synced.discard(model)
+
+    def _receive(self, model: str, message: Any, outbox: trio.MemorySendChannel[object]) -> None:
+        if isinstance(message, dict):
+            history = self._events if model == EVENTS else self._keys.values()
+            for update in sorted(history, key=lambda update: update[1:3]):
+                if update[1] > message["clock"].get(update[2], 0):
+                    outbox.send_nowait(update)
+            outbox.send_nowait("SYNC")
+            self._outboxes[model] = outbox
+        elif message == "SYNC":
+            self._synced.add(model)
+        else:
+            self._apply(model, message)
+
+    async def write(self, write: Write) -> bool:
+        self._last_ms = max(time.time_ns() // 1_000_000, self._last_ms + 0.5)
+        model, name = (EVENTS, EVENT_NAME) if write.verb == "emit" else (MAP, write.key)
+        return self._apply(model, [[name, write.value], self._last_ms, self.name])
+
+    async def read(self, *, keys_only: bool = False) -> View:
+        values = {key: update[0][1] for key, update in self._keys.items()}
+        keys = {key: value for key, value in values.items() if value is not None}
+        return View(keys, events=[update[0][1] for update in self._events])
