@@ -21,7 +21,7 @@ the same bytes at the same times, in any process.
 
 *The life of a fleet* (`--scenarios`) is a second kind of run. It is judged only by what users see.
 
-    ledger     records what clients asked, were told and saw, and judges the result
+    ledger     records the requests of clients and their answers, and judges the result
     scenarios  the operator, who adds, retires and restores machines
     members    daemons, library programs and npm peers, by their public interfaces
     site       their machines and network
@@ -32,7 +32,16 @@ gaps in the rules of replication.
 
 from scuttled.simulation.history import Violation
 from scuttled.simulation.scenarios import SCENARIOS, named_scenarios
-from scuttled.simulation.trial import SAFETY_S, Outcome, Plan, Summary, Trial, run_many, run_one
+from scuttled.simulation.trial import (
+    SAFETY_S,
+    FleetPlan,
+    Outcome,
+    Plan,
+    Summary,
+    Trial,
+    run_many,
+    run_one,
+)
 from scuttled.simulation.world import ALL, DESCRIPTIONS, Faults
 
 __all__ = [
@@ -41,6 +50,7 @@ __all__ = [
     "SAFETY_S",
     "SCENARIOS",
     "Faults",
+    "FleetPlan",
     "Outcome",
     "Plan",
     "Summary",

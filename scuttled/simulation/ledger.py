@@ -1,4 +1,4 @@
-"""A checker that takes the user's side: it knows what clients asked, were told and saw.
+"""A checker that takes the user's side: it knows the requests of clients, and their answers.
 
 It also knows what the operator did: which disk was put back, which clock was wrong, when machines
 were apart. It reads nothing of a node, so it can judge real daemons of any release, and it cannot
@@ -19,10 +19,10 @@ EXCEPTIONS lists all that is allowed beyond this. The code cites them by name.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import Literal, NamedTuple, TypeVar
 
 EXCEPTIONS = {
     "tie": "Of two writes to one key that are less than 2 s apart and did not see each other, "
@@ -57,7 +57,9 @@ class Write:
     """A request of a client. Times are true seconds since the run began."""
 
     member: str
-    verb: str  # set, del, drop (of the map, once for each key), add, emit or clear (of all events)
+    # set, del, drop (the map, once for each key), add or emit. An import also has clear (all
+    # events) and correct (the counter, by `value`).
+    verb: str
     key: str = ""  # "" unless the map is written
     value: str | int | None = None
     ttl_s: float = inf
@@ -115,22 +117,33 @@ class Split:
 class Ledger:
     """The record of one run, and its judge."""
 
-    def __init__(self, now: Callable[[], float], *, forget_after_s: float, skew_s: float) -> None:
-        """`now` returns the true time. The other arguments are settings of the daemons."""
+    def __init__(
+        self,
+        now: Callable[[], float],
+        *,
+        forget_after_s: float,
+        skew_s: float,
+        unsaved_s: float = UNSAVED_S,
+    ) -> None:
+        """`now` returns the true time. `forget_after_s` and `skew_s` are settings of the daemons.
+
+        `unsaved_s` is the time that they may take to save what they show.
+        """
         self._now = now
         self._forget_after_s = forget_after_s
         self._skew_s = skew_s
+        self._unsaved_s = unsaved_s
         self.writes: list[Write] = []
         self.holdings: defaultdict[str, Holdings] = defaultdict(Holdings)
         self.npm_peers: set[str] = set()
-        self.excused: Counter[str] = Counter()  # how often the exception "apart" was needed
+        self.outlived: set[Write] = set()  # those that were accepted by the exception "apart"
         self._by_key: defaultdict[str, list[Write]] = defaultdict(list)
         self._private: set[Write] = set()  # deletions before a first link, and what they deleted
         self._clocks: list[WrongClock] = []
         self._splits: list[Split] = []
         self._story: list[tuple[float, str]] = []
 
-    # --- what clients asked, were told and saw ---
+    # --- requests and answers ---
 
     def asked(self, write: Write) -> Write:
         """Record a request. Without `told` it may take effect, but need not."""
@@ -171,13 +184,15 @@ class Ledger:
                 causes = []
             if len(causes) == 1:
                 shown += [causes[0], *causes[0].past]
+        # It is not known which imports a sum includes, except for those that the member has.
+        sums = [] if view.total is None else self._sums(view.total, held)
         for write in self._by_key[""]:
-            if write.verb == "add" and view.total and _times_in(view.total, write):
+            if write.verb == "add" and any(sums) and all(_times_in(sum_, write) for sum_ in sums):
                 shown.append(write)
             elif write.value in (view.events or ()) and not write.original:
                 shown.append(write)
         for write in shown:
-            held.setdefault(write, self._now() + UNSAVED_S)
+            held.setdefault(write, self._now() + self._unsaved_s)
 
     def listens(self, member: str) -> list[str]:
         """Return the list to which the listener of a member appends the events that it gets."""
@@ -192,15 +207,19 @@ class Ledger:
         """Add a line to the story that a violation is reported with."""
         self._story.append((self._now(), text))
 
-    def copy(self, member: str, *, running: bool) -> Holdings:
-        """Return what a copy of a member's disk holds. Assign it to `holdings` to put it back."""
+    def copy(self, member: str, of: Literal["stopped", "running", "database"]) -> Holdings:
+        """Return what a copy of a member's disk holds. Assign it to `holdings` to put it back.
+
+        The copy is `of` a stopped or a running machine, or of a database without its journal.
+        """
         holdings = self.holdings[member]
-        until_s = self._now() if running else inf  # exception "unsaved"
+        ages_s = {"stopped": -inf, "running": 0, "database": self._unsaved_s}  # exception "unsaved"
+        until_s = self._now() - ages_s[of]
         writes = {write: at_s for write, at_s in holdings.writes.items() if at_s <= until_s}
         return Holdings(writes, None if holdings.heard is None else list(holdings.heard))
 
     def killed(self, member: str) -> None:
-        self.holdings[member].writes = self.copy(member, running=True).writes
+        self.holdings[member].writes = self.copy(member, "running").writes
 
     def lost(self, member: str) -> None:
         """Record that the state of a member is gone for good."""
@@ -222,10 +241,14 @@ class Ledger:
         self._splits[-1].has_forgotten |= forgotten
 
     def whole(self) -> None:
-        """Record that all members are linked, and report that they are in step."""
-        periods: list[Split | WrongClock] = [*self._splits, *self._clocks]
-        for period in periods:
-            period.until_s = min(period.until_s, self._now())
+        """Record that all members are linked."""
+        for split in self._splits:
+            split.until_s = min(split.until_s, self._now())
+
+    def in_step(self) -> None:
+        """Record that all clocks are right, and that no member reports writes from the future."""
+        for clock in self._clocks:
+            clock.until_s = min(clock.until_s, self._now())
 
     # --- the order of writes ---
 
@@ -301,7 +324,6 @@ class Ledger:
             self.saw(member, view)
         safe = {write for member in views for write in self.holdings[member].writes}
         safe -= self._private
-        self.excused.clear()
         for key in sorted({*self._by_key, *(k for view in views.values() for k in view.keys)}):
             if key:
                 yield from self._judge_key(key, views, safe, compares=compares)
@@ -366,21 +388,38 @@ class Ledger:
                 if other.verb == "set":
                     return f"an older value has beaten {other}"
                 return f"a deleted value is back after {other}"
-        self.excused[write.key] += bool(later)
+        if later:
+            self.outlived.add(write)
         return ""
 
     def _judge_counter(self, views: Mapping[str, View], safe: set[Write]) -> Iterator[str]:
         totals = _group({m: view.total for m, view in views.items() if view.total is not None})
         additions = [write for write in self._by_key[""] if write.verb == "add"]
         for total, members in totals.items():
-            if not 0 <= total < 4 ** len(additions):
-                yield f"the counter is no sum of additions: {total} on {members}"
-            for write in additions:
-                times = _times_in(total, write)
-                if times > 1 or (write in safe and not times):
-                    yield f"an addition counts {times} times: {write} on {members}"
+            readings = []
+            for sum_ in self._sums(total, safe):
+                counts = {write: _times_in(sum_, write) for write in additions}
+                faults = [
+                    f"an addition counts {times} times: {write} on {members}"
+                    for write, times in counts.items()
+                    if times > 1 or (write in safe and not times)
+                ]
+                if not 0 <= sum_ < 4 ** len(additions):
+                    faults = [f"the counter is no sum of additions: {total} on {members}"]
+                readings.append(faults)
+            yield from min(readings, key=len)
         if len(totals) > 1:
             yield f"members differ: the counter is {_describe(totals)}"
+
+    def _sums(self, total: int, included: Container[Write]) -> list[int]:
+        """Return what a counter would be without imports, whether it has those not `included`."""
+        sums = [total]
+        for write in self._by_key[""]:
+            if write.verb == "correct":
+                assert isinstance(write.value, int)
+                without = [sum_ - write.value for sum_ in sums]
+                sums = without if write in included else sums + without
+        return sums
 
     def _judge_events(self, views: Mapping[str, View], safe: set[Write]) -> Iterator[str]:
         emitted = [write for write in self._by_key[""] if write.verb == "emit"]

@@ -34,6 +34,7 @@ from scuttled.simulation.workload import ControlClient, Disconnected
 MAP, COUNTER, EVENTS = "conf", "hits", "events"
 EVENT_NAME = "deploy"
 REDIAL_S = 0.5
+ANSWER_S = 120.0  # only a daemon that hangs takes this long
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -51,6 +52,8 @@ class Settings(NamedTuple):
 
 class Site(Protocol):
     """Machines and the network between them. A machine exists once its name is used."""
+
+    unsaved_s: float  # how long its daemons may take to save what they show
 
     def directory(self, name: str) -> Path:
         """Return the state directory of a machine."""
@@ -71,6 +74,9 @@ class Site(Protocol):
 
     async def control(self, name: str) -> trio.abc.Stream:
         """Connect to the control socket of a daemon."""
+
+    async def command(self, name: str, *args: str) -> None:
+        """Run `scuttled` with these arguments on a machine. It is a violation if that fails."""
 
     async def dial(self, source: str, target: str, npm_model: str = "") -> trio.abc.Stream:
         """Connect to a daemon's gossip port, or to its npm port for a model. Raises OSError."""
@@ -165,10 +171,9 @@ class DaemonMember(Member):
 
     async def request(self, op: str, **fields: Any) -> protocol.Message:
         """Return the answer to a request, which may be an error."""
-        try:
+        with trio.move_on_after(ANSWER_S), suppress(Disconnected):
             return await self._client.request(op, **fields)
-        except Disconnected:
-            raise Violation(f"{self} did not answer `{op}`") from None
+        raise Violation(f"{self} did not answer `{op}`")
 
     async def ask(self, op: str, **fields: Any) -> Any:
         """Return the answer to a request. An error is a violation."""
@@ -196,14 +201,6 @@ class DaemonMember(Member):
     async def get(self, model: str) -> Any:
         """Return a whole model, in the form that an export has."""
         return json.loads((await self.ask("get", model=model, exact=True))["value"])
-
-    async def rows(self) -> list[list[Any]]:
-        """Return key, kind, value, revision, writer and expiry of all keys."""
-        await self._client.send("list", model=MAP, values=True)
-        rows: dict[str, list[Any]] = {}
-        while "end" not in (part := self._checked("list", await self._client.receive())):
-            rows |= {row[0]: row for row in part["rows"]}
-        return [row for row in rows.values() if row[1] != "deleted"]
 
     async def read(self, *, keys_only: bool = False) -> View:
         keys = json.loads((await self.ask("get", model=MAP))["value"])

@@ -5,12 +5,14 @@ The operator records what it does and sees in a `Ledger`. Whenever all members a
 they have PATIENCE_S to show a state that the ledger accepts.
 """
 
+import json
 import random
 import sqlite3
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from math import inf
+from pathlib import Path
 
 import trio
 import trio.testing
@@ -18,11 +20,10 @@ import trio.testing
 from scuttled.errors import UsageError
 from scuttled.simulation import ledger as checks
 from scuttled.simulation.history import Violation
-from scuttled.simulation.ledger import ADDITIONS_MAX, Ledger, Write
+from scuttled.simulation.ledger import ADDITIONS_MAX, Ledger, View, Write
 from scuttled.simulation.machine import Disk
 from scuttled.simulation.members import (
     COUNTER,
-    EVENT_NAME,
     EVENTS,
     MAP,
     DaemonMember,
@@ -108,6 +109,7 @@ class Operator:
             lambda: trio.current_time() - self._began_s,
             forget_after_s=self.settings.forget_after_s,
             skew_s=self.settings.max_clock_skew_s,
+            unsaved_s=site.unsaved_s,
         )
         self.counts: Counter[str] = Counter()  # how often each scenario was played
         self.checks: Counter[str] = Counter()
@@ -115,6 +117,7 @@ class Operator:
         self.guests: list[Guest] = []
         self.names: list[str] = []  # of all members that there ever were
         self._stories = [name for name in STORIES if name in scenarios]
+        self._started: list[DaemonMember] = []
         self._busy: set[Member] = set()  # they take part in a scenario that has not ended
         self._wrong_clock: DaemonMember | None = None  # one at a time, until all are in step again
         self._is_nested = False
@@ -147,6 +150,9 @@ class Operator:
             for guest in self.guests:
                 if isinstance(guest, Program):
                     guest.close()
+            with trio.CancelScope(shield=True):
+                for daemon in self._started:
+                    await daemon.disconnect()
 
     @property
     def members(self) -> list[Member]:
@@ -219,7 +225,7 @@ class Operator:
             self.ledger.told(write, never_linked=daemon.never_linked)
 
     async def _look(self) -> None:
-        """Read all members that run. What they show has to survive the loss of another one."""
+        """Read all members that run. Their content has to survive the loss of another one."""
         for member in self.members:
             if member.is_running:
                 self.ledger.saw(member.name, await member.read())
@@ -237,6 +243,7 @@ class Operator:
     async def _add(self, cluster: list[DaemonMember], *, memory: bool = False) -> DaemonMember:
         """Add an empty machine to a cluster."""
         daemon = DaemonMember(self.site, self._new_name("m" if memory else "n"), memory=memory)
+        self._started.append(daemon)
         await self._start(daemon, cluster, is_empty=True)
         cluster.append(daemon)
         return daemon
@@ -329,24 +336,32 @@ class Operator:
         is_whole = False
         while True:
             await trio.sleep(pause_s)
-            if not is_whole and not (faults := await self._troubles()):
+            if not is_whole and not (faults := await self._unlinked()):
                 await trio.sleep(0.25)  # for what was written before the last link came up
                 self.ledger.whole()
-                self._wrong_clock = None
                 is_whole = True
             if is_whole:
                 views = {member.name: await member.read() for member in self.members}
                 faults = list(self.ledger.judge(views, compares=self.settings.compares))
+                if self._wrong_clock is not None and not faults:
+                    await trio.sleep(1.0)  # a daemon looks at its clock once a second
+                    faults = [
+                        f"{daemon} reports that its writes are in the future"
+                        for daemon in self.daemons
+                        if (await daemon.ask("status"))["ahead_ms"]
+                    ]
             if not faults:
                 break
             if trio.current_time() > began_s + PATIENCE_S:
                 raise Violation("\n".join(faults[:VIOLATIONS_SHOWN_MAX]))
             pause_s = min(2 * pause_s, 1.0)
+        self.ledger.in_step()
+        self._wrong_clock = None
         self.ledger.note("all members are linked, and show what they should")
         self.checks.update((checks.EQUAL, checks.KEYS, checks.SUM, checks.EVENTS))
 
-    async def _troubles(self) -> list[str]:
-        """Return why the members are not in step yet, by their own reports."""
+    async def _unlinked(self) -> list[str]:
+        """Return which members are not linked yet, by their own reports, and have them dial."""
         reached = {self.daemons[0].name}
         links = {}
         for daemon in self.daemons:
@@ -354,22 +369,18 @@ class Operator:
             links[daemon.name] = {peer["name"] for peer in peers if peer["state"] == "up"}
         for _ in self.daemons:
             reached |= {b for a in reached for b in links[a] if a in links.get(b, ())}
-        troubles = []
+        missing = []
         for daemon in self.daemons:
             if daemon.name not in reached:
-                troubles.append(f"{daemon} is not linked with {self.daemons[0]}")
+                missing.append(f"{daemon} is not linked with {self.daemons[0]}")
                 await self._join(daemon, self.daemons)  # its only peer may be retired
         for guest in self.guests:
             if guest.daemon not in links:
                 await guest.go_offline()
                 self._go_online(guest)
             if not guest.is_linked:
-                troubles.append(f"{guest} is not linked with {guest.daemon}")
-        if self._wrong_clock in self.daemons and not troubles:
-            for daemon in self.daemons:
-                if (await daemon.ask("status"))["ahead_ms"]:
-                    troubles.append(f"{daemon} reports writes from the future")
-        return troubles
+                missing.append(f"{guest} is not linked with {guest.daemon}")
+        return missing
 
     # --- stories: machines come and go ---
 
@@ -522,7 +533,7 @@ class Operator:
             self.ledger.note(f"a snapshot is taken of the disk of {daemon}")
             with self.site.paused(daemon.name):
                 contents, cursor = disk.contents(), daemon.cursor
-            holdings = self.ledger.copy(daemon.name, running=is_running)
+            holdings = self.ledger.copy(daemon.name, "running" if is_running else "stopped")
             taken_s = trio.current_time()
             if not is_running:
                 await self._start(daemon, self.daemons)
@@ -542,8 +553,8 @@ class Operator:
         daemon = await self._pick()
         path = self.site.directory(daemon.name) / FILE
         with self._using(daemon):
-            holdings = self.ledger.copy(daemon.name, running=False)
-            await trio.sleep(checks.UNSAVED_S)  # until then, some of it is only in the journal
+            await trio.sleep(self.rng.choice((0, checks.UNSAVED_S)))
+            holdings = self.ledger.copy(daemon.name, "database")
             self.ledger.note(f"{FILE} of {daemon} is saved, as by `sqlite3 .backup`")
             copy = self.site.directory(f"{daemon}.db")
             with closing(sqlite3.connect(path)) as source, closing(sqlite3.connect(copy)) as target:
@@ -563,7 +574,7 @@ class Operator:
             self.ledger.note(f"a snapshot is taken of {daemon}, with its memory")
             self._split()
             await daemon.disconnect()
-            holdings, cursor = self.ledger.copy(daemon.name, running=False), daemon.cursor
+            holdings, cursor = self.ledger.copy(daemon.name, "stopped"), daemon.cursor
             async with self.site.with_memory_snapshot(daemon.name):
                 await daemon.connect(self._nursery, self.ledger.listens(daemon.name))
                 await self._join(daemon, self.daemons)
@@ -590,31 +601,61 @@ class Operator:
             await trio.sleep(self.rng.choice((0, 0, COLLECTED_S)))
 
     async def backup(self) -> None:
-        """Export keys and events, and import them by the requests that `scuttled import` sends."""
+        if self._is_nested:
+            return  # the import needs a fleet that is whole
         source = await self._pick()
-        self.ledger.note(f"keys and events are exported on {source}")
-        rows, events = await source.rows(), await source.get(EVENTS)
+        file = self.site.directory("export.ndjson")
+        self.ledger.note(f"all models are exported on {source}")
+        await self.site.command(source.name, "export", "--all-models", str(file))
+        exported = _read_export(file)
         await self._meanwhile(self.rng.choice((0, COLLECTED_S)))
-        is_new = self.rng.random() < 0.5
-        target = await self._add([]) if is_new else await self._pick()
-        self.ledger.note(f"the export is imported on {target}")
-        self.ledger.saw(target.name, await target.read())
-        originals = {write.value: write for write in reversed(self.ledger.writes)}
-        for key, kind, value, _, _, expires_ms in rows:
-            write = self.ledger.imported(target.name, originals[value.decode()])
-            pairs = {"kind": kind, "pairs": [key, value], "expires_ms": [expires_ms]}
-            if (await target.ask("load", model=MAP, mode="merge", **pairs))["count"]:
+        if self.rng.random() < 0.4:
+            new = await self._add([])
+            self.ledger.note(f"keys and events of the export are imported on {new}")
+            writes = self._imports(new, exported)
+            for model, content in ((MAP, exported.keys), (EVENTS, exported.events)):
+                if content:  # a model that was dropped is not in the export
+                    await self.site.command(new.name, "-m", model, "import", str(file))
+            for write in writes:
                 self.ledger.told(write)
-        if not is_new:
-            clear = self.ledger.asked(Write(target.name, "clear"))
-            await target.ask("model_drop", model=EVENTS)
-            self.ledger.told(clear)
-        for event in events:
-            write = self.ledger.imported(target.name, originals[event["payload"]])
-            await target.call(EVENTS, "emit", EVENT_NAME, event["payload"], event["entry"])
-            self.ledger.told(write)
-        if is_new:
-            await self._admit([target])
+            await self._admit([new])
+            return
+
+        await self._check()
+        target = await self._pick()
+        others = [member for member in self.members if member is not target]
+        with self._cut_off(self._maybe(self.rng.choice(others), 0.5)):
+            self.ledger.note(f"the export is imported on {target}, with --mode replace")
+            before = await target.read()
+            assert exported.total is not None
+            assert before.total is not None
+            replacing = [
+                Write(target.name, "clear"),
+                Write(target.name, "correct", value=exported.total - before.total),
+                *(
+                    Write(target.name, "del", key)
+                    for key in before.keys
+                    if key not in exported.keys
+                ),
+            ]
+            writes = [*map(self.ledger.asked, replacing)]
+            for write in writes[:2]:  # events are written again after that
+                self.ledger.told(write)
+            writes = [*writes[2:], *self._imports(target, exported)]
+            await self.site.command(target.name, "import", "--mode", "replace", "--yes", str(file))
+            after = await target.read()
+            for write in writes:
+                # A key that is the same in the export may be left alone.
+                is_changed = before.keys.get(write.key) != after.keys.get(write.key) == write.value
+                if is_changed or not write.key:
+                    self.ledger.told(write)
+            await self._work(self.members, 6)
+
+    def _imports(self, target: DaemonMember, exported: View) -> list[Write]:
+        """Record the request to write the keys and events of an export."""
+        originals = {write.value: write for write in reversed(self.ledger.writes)}
+        values = [*exported.keys.values(), *(exported.events or ())]
+        return [self.ledger.imported(target.name, originals[value]) for value in values]
 
     # --- stories: clocks ---
 
@@ -645,3 +686,10 @@ class Operator:
                     await trio.sleep(self.rng.choice((0, 1.2, 1.2)))
                     if error and self.rng.random() < 0.6:
                         await self._meanwhile(self.rng.choice((0, COLLECTED_S)))
+
+
+def _read_export(file: Path) -> View:
+    lines = [json.loads(line) for line in file.read_text("utf-8").splitlines()]
+    states = {line["model"]: line["state"] for line in lines if "state" in line}
+    keys = {line["key"]: line["value"] for line in lines if "key" in line}
+    return View(keys, states[COUNTER], [event["payload"] for event in states.get(EVENTS, ())])

@@ -1,12 +1,14 @@
 """The machines of a fleet in virtual time.
 
-The daemons are whole and unchanged. Library programs and the npm bridge do not take clocks, random
-numbers and sockets from an `Environment`, so these are replaced in the process during a run.
+The daemons are whole and unchanged. Commands, library programs and the npm bridge do not take
+clocks, random numbers and sockets from an `Environment`, so these are replaced during a run.
 """
 
+import os
 import random
 import signal
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import (
     AbstractContextManager,
     ExitStack,
@@ -17,6 +19,7 @@ from contextlib import (
 from contextvars import ContextVar
 from dataclasses import replace
 from pathlib import Path
+from queue import SimpleQueue
 from typing import TypeVar
 from unittest import mock
 
@@ -26,18 +29,23 @@ from scuttled.config.address import parse_address
 from scuttled.config.config import Loaded
 from scuttled.config.settings import Config
 from scuttled.daemon.daemon import Daemon
+from scuttled.errors import ScuttledError
 from scuttled.node.node import Node
 from scuttled.replica.update import Instant
 from scuttled.runtime.error_text import first_error
 from scuttled.runtime.signals import Signals
+from scuttled.simulation.history import Violation
+from scuttled.simulation.ledger import UNSAVED_S
 from scuttled.simulation.machine import Disk, VirtualEnvironment
 from scuttled.simulation.members import EVENTS, MAP, Settings
-from scuttled.simulation.world import EPOCH_MS, World
+from scuttled.simulation.world import EPOCH_MS, STEP_S, World
 
 FOLD_AT = 2
 NPM_TARGETS = {MAP: MAP, EVENTS: f"events:{EVENTS}"}
 
 T = TypeVar("T")
+# Runs `scuttled` with these arguments in the current thread. Raises ScuttledError.
+RunCommand = Callable[[list[str]], object]
 
 # The machine on which the current task runs. Programs and npm peers have none, and the true time.
 _machine: ContextVar["_Host | None"] = ContextVar("machine", default=None)
@@ -141,10 +149,72 @@ class _Host(VirtualEnvironment):
         return await self.site.dial(self.name, parse_address(address).host)
 
 
+class _Command:
+    """A command of the command line, and its socket to the daemon.
+
+    Commands block, so it has a thread. That and the simulation take turns, which keeps a run
+    repeatable: the simulation only advances while the command waits in `recv`.
+    """
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+        self._null = -1  # a descriptor that `poll` always finds ready
+        self._unsent = b""
+        self._sent: SimpleQueue[bytes | None] = SimpleQueue()  # None: the command has ended
+        self._received: SimpleQueue[bytes | None] = SimpleQueue()  # None: nothing has arrived
+
+    async def run(self, run_command: RunCommand, args: list[str]) -> None:
+        with (
+            open(os.devnull, "rb") as null,  # noqa: ASYNC230  (it does not block)
+            mock.patch("scuttled.client.client.dial", return_value=self),
+            ThreadPoolExecutor(1) as thread,
+        ):
+            self._null = null.fileno()
+            result = thread.submit(run_command, args)
+            result.add_done_callback(lambda _: self._sent.put(None))
+            while (request := self._sent.get()) is not None:
+                answer: bytes | None = b""  # if the run is cancelled, the connection is closed
+                try:
+                    await self._stream.send_all(request)
+                    with trio.move_on_after(STEP_S) as timeout:
+                        answer = bytes(await self._stream.receive_some())
+                    answer = None if timeout.cancelled_caught else answer
+                finally:
+                    self._received.put(answer)
+        result.result()
+
+    # --- what a client uses of a socket ---
+
+    def fileno(self) -> int:
+        return self._null
+
+    def send(self, data: bytes, flags: int) -> int:
+        self._unsent += data
+        return len(data)
+
+    def recv(self, size: int) -> bytes:
+        self._sent.put(self._unsent)
+        self._unsent = b""
+        if (data := self._received.get()) is None:
+            raise BlockingIOError
+        return data
+
+    def shutdown(self, how: int) -> None:
+        """Do nothing: the stream is closed when the command has ended."""
+
+    def close(self) -> None:
+        """Do nothing, like `shutdown`."""
+
+
 class VirtualSite:
     """The `Site` of a simulation."""
 
-    def __init__(self, world: World, directory: Path, nursery: trio.Nursery) -> None:
+    unsaved_s = UNSAVED_S
+
+    def __init__(
+        self, world: World, directory: Path, nursery: trio.Nursery, run_command: RunCommand
+    ) -> None:
+        self._run_command = run_command
         self.world = world
         self.clock_errors_s: dict[str, float] = {}
         self._directory = directory
@@ -198,6 +268,13 @@ class VirtualSite:
 
     async def control(self, name: str) -> trio.abc.Stream:
         return await self.world.local.connect("client", self._hosts[name].config.socket)
+
+    async def command(self, name: str, *args: str) -> None:
+        async with await self.control(name) as stream:
+            try:
+                await _Command(stream).run(self._run_command, ["-q", "--socket", name, *args])
+            except ScuttledError as error:
+                raise Violation(f"a command failed on {name}: {error.message}") from error
 
     async def dial(self, source: str, target: str, npm_model: str = "") -> trio.abc.Stream:
         await trio.lowlevel.checkpoint()
@@ -256,11 +333,12 @@ class VirtualSite:
 
 @contextmanager
 def virtual_process(rng: random.Random) -> Iterator[None]:
-    """Replace what programs and the npm bridge take from the process instead of an environment."""
+    """Replace what commands, programs and the npm bridge take from the process."""
+    clock = trio.lowlevel.current_clock()
 
     def time_ns() -> int:
         host = _machine.get()
-        wall_ms = host.now().wall_ms if host else EPOCH_MS + round(trio.current_time() * 1000)
+        wall_ms = host.now().wall_ms if host else EPOCH_MS + round(clock.current_time() * 1000)
         return wall_ms * 1_000_000
 
     async def open_listeners(address: str) -> list[trio.abc.Listener[trio.abc.Stream]]:
@@ -270,7 +348,8 @@ def virtual_process(rng: random.Random) -> Iterator[None]:
 
     replacements = {
         "time.time_ns": time_ns,
-        "time.monotonic": trio.current_time,
+        "time.time": lambda: time_ns() / 1e9,
+        "time.monotonic": clock.current_time,
         "secrets.token_bytes": rng.randbytes,
         "secrets.randbits": rng.getrandbits,
         "secrets.randbelow": rng.randrange,

@@ -50,7 +50,7 @@ from scuttled.simulation.machine import Machine
 from scuttled.simulation.nemesis import Nemesis
 from scuttled.simulation.network import PIPE_BYTES
 from scuttled.simulation.scenarios import Operator, drawn_scenarios
-from scuttled.simulation.site import VirtualSite, virtual_process
+from scuttled.simulation.site import RunCommand, VirtualSite, virtual_process
 from scuttled.simulation.workload import (
     CLASH,
     TTL_MAX_S,
@@ -493,10 +493,11 @@ def _check_limit(what: str, size: int, limit: int) -> None:
 # --- the life of a fleet ---
 
 
-def run_fleet(seed: int, scenarios: Sequence[str] = ()) -> Outcome:
+def run_fleet(seed: int, scenarios: Sequence[str], run_command: RunCommand) -> Outcome:
     """Return the outcome of what an operator does to a fleet, as its users see it.
 
     Without `scenarios` the seed draws them. Naming those that it drew gives the same run.
+    `run_command` comes from the command line, which is a layer above this package.
     """
     rng = random.Random(seed)  # noqa: S311  (a simulation)
     drawn = drawn_scenarios(rng)
@@ -506,7 +507,8 @@ def run_fleet(seed: int, scenarios: Sequence[str] = ()) -> Outcome:
     async def main(directory: Path) -> None:
         with virtual_process(world.rng):
             async with trio.open_nursery() as nursery:
-                operator = Operator(VirtualSite(world, directory, nursery), rng, outcome.faults)
+                site = VirtualSite(world, directory, nursery, run_command)
+                operator = Operator(site, rng, outcome.faults)
                 try:
                     await operator.run()
                 except* Violation as group:
@@ -522,7 +524,7 @@ def run_fleet(seed: int, scenarios: Sequence[str] = ()) -> Outcome:
                     outcome.virtual_s = trio.current_time()
                     if world.violation is not None:
                         names = ",".join(outcome.faults)
-                        story = f"{world.violation}\n{operator.ledger.story()}"
+                        story = f"{world.violation}\n{operator.ledger.story()}".rstrip()
                         outcome.violation = f"seed {seed}, scenarios {names}: {story}"
                 nursery.cancel_scope.cancel()
 
@@ -550,8 +552,14 @@ class Plan:
     nodes: int = 0
     for_s: float = SAFETY_S
     faults: Faults | None = None
-    # Unless None, the life of a fleet is run instead, with these scenarios; (): drawn.
-    scenarios: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FleetPlan:
+    """The life of a fleet, with the arguments of `run_fleet`."""
+
+    scenarios: tuple[str, ...]
+    run_command: RunCommand
 
 
 @dataclass(slots=True)
@@ -577,10 +585,10 @@ class Summary:
             self.failed.append(outcome.seed)
 
 
-def run_one(plan: Plan, seed: int) -> Outcome:
+def run_one(plan: Plan | FleetPlan, seed: int) -> Outcome:
     """Return the outcome of one run. It includes the violation, if there was one."""
-    if plan.scenarios is not None:
-        return run_fleet(seed, plan.scenarios)
+    if isinstance(plan, FleetPlan):
+        return run_fleet(seed, plan.scenarios, plan.run_command)
     trial = Trial(seed, nodes=plan.nodes, for_s=plan.for_s, faults=plan.faults)
     try:
         return trial.run()
@@ -588,7 +596,7 @@ def run_one(plan: Plan, seed: int) -> Outcome:
         return trial.outcome
 
 
-def run_many(plan: Plan, seeds: Iterable[int], jobs: int) -> Iterator[Outcome]:
+def run_many(plan: Plan | FleetPlan, seeds: Iterable[int], jobs: int) -> Iterator[Outcome]:
     """Yield the outcomes in the order of the seeds. Up to `jobs` runs are executed in parallel."""
     if jobs == 1:
         yield from (run_one(plan, seed) for seed in seeds)

@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from scuttled.cli import output
+from scuttled.cli.cli import cli, invoke
 from scuttled.cli.declaration import POSITIVE, command, option, seconds
 from scuttled.cli.progress import Progress
 from scuttled.cli.settings import Settings
@@ -135,6 +136,7 @@ def _simulate_cluster(
         SAFETY_S,
         SCENARIOS,
         Faults,
+        FleetPlan,
         Plan,
         Summary,
         named_scenarios,
@@ -151,25 +153,30 @@ def _simulate_cluster(
     if faults is not None:
         words = [word for word in faults.split(",") if word]
         chosen = ALL if words == ["all"] else Faults.named([] if words == ["none"] else words)
-    plan = Plan(nodes or 0, SAFETY_S if for_s is None else for_s, chosen)
-    options = f"--for {plan.for_s:g}s" + (f" --nodes {plan.nodes}" if plan.nodes else "")
+    for_s = SAFETY_S if for_s is None else for_s
+    plan: Plan | FleetPlan = Plan(nodes or 0, for_s, chosen)
+    options = f"--for {for_s:g}s" + (f" --nodes {nodes}" if nodes else "")
     if chosen is not None:
         options += f" --faults {','.join(chosen.names) or 'none'}"
     expected = DESCRIPTIONS if chosen is None else {}  # what has to happen in many runs
     if scenarios is not None:
         named = {"random": (), "all": tuple(SCENARIOS)}.get(scenarios)
-        plan = Plan(scenarios=named_scenarios(scenarios.split(",")) if named is None else named)
+        named = named_scenarios(scenarios.split(",")) if named is None else named
+        plan = FleetPlan(named, run_command)
         options = f"--scenarios {scenarios}"
-        expected = {} if plan.scenarios else SCENARIOS
+        expected = {} if named else SCENARIOS
 
     if seeds is None:
-        if plan.for_s >= _LONG_S:
-            settings.say(f"simulating {format_duration(plan.for_s)}...")
+        if for_s >= _LONG_S:
+            settings.say(f"simulating {format_duration(for_s)}...")
         run = run_one(plan, seed)
         _show_run(settings, run)
         if run.violation:
             hint = f"scuttled simulate --seed {seed} {options}"
-            raise Refused(f"violated: {run.violation}", hint=hint)
+            violation, *details = run.violation.splitlines()
+            for line in details:
+                settings.say(line)
+            raise Refused(f"violated: {violation}", hint=hint)
         message = f"{run.nodes} nodes, {format_duration(run.virtual_s)}, {run.updates:,} updates"
         if scenarios is None:
             agreed = format_duration(run.converged_s)
@@ -185,7 +192,7 @@ def _simulate_cluster(
             summary.add(run)
             progress.advance(1)
             if run.violation and len(summary.failed) <= _VIOLATIONS_SHOWN_MAX:
-                settings.say(f"violated: {run.violation}")
+                settings.say(f"violated: {run.violation.splitlines()[0]}")
     _show_run(settings, summary)
     if summary.runs >= _RUNS_FOR_ALL_FAULTS:
         if missing := [name for name in expected if not summary.counts[name]]:
@@ -199,6 +206,12 @@ def _simulate_cluster(
         f"seeds {seed} to {seed + seeds - 1}: all guarantees held. {summary.runs:,} runs, "
         f"{summary.updates:,} updates, {format_duration(summary.virtual_s)} of virtual time"
     )
+
+
+def run_command(args: list[str]) -> None:
+    """Run a command of a simulated operator. Raises ScuttledError."""
+    if code := invoke(cli, args, Settings({})):
+        raise Refused(f"exit code {code}")
 
 
 def _show_run(settings: Settings, result: "Outcome | Summary") -> None:

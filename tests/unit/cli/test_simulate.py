@@ -6,7 +6,8 @@ import pytest
 from support.programs import run_program
 
 from scuttled.errors import CantCreate
-from scuttled.simulation import trial
+from scuttled.simulation import scenarios, trial
+from scuttled.simulation.ledger import Ledger
 
 
 def test_spread_needs_neither_extras_nor_trio(scuttled):
@@ -35,6 +36,7 @@ def test_invalid_combinations_of_options_are_usage_errors(scuttled):
         *("--paper fig3", "--faults ufo", "--nodes 65", "--plot a.svg", "--for 5"),
         *("--spread --faults all", "--spread --plot a.svg", "--spread --nodes 1"),
         *("--spread --nodes 9999", "--spread --seed -1"),
+        *("--scenarios ufo", "--scenarios all --faults all", "--spread --scenarios all"),
     ):
         done = scuttled("simulate", *args.split())
         assert (done.code, done.out) == (2, b"")
@@ -83,3 +85,21 @@ def test_a_violation_exits_with_1_and_the_command_that_repeats_it(scuttled, monk
 def test_the_result_does_not_depend_on_the_number_of_processes(scuttled):
     args = ("simulate", "--seeds", "3", "--nodes", "3", "--for", "2s", "--faults", "none", "-j")
     assert scuttled(*args, "--jobs", "1").out == scuttled(*args, "--jobs", "2").out
+
+
+def test_scenarios_print_what_happened_what_was_checked_and_a_verdict(scuttled):
+    done = scuttled("simulate", "--scenarios", "deleting")
+    lines = [line.split("\t") for line in done.out.decode().splitlines()]
+    assert [line[0] for line in lines] == ["happened", *["checked"] * 4]
+    assert lines[0][2] == "deleting"
+    assert "\nseed 1: all guarantees held, trace " in done.err
+
+
+def test_a_violation_in_a_scenario_exits_with_1_and_the_story(scuttled, monkeypatch):
+    monkeypatch.setattr(scenarios, "PATIENCE_S", 1)
+    monkeypatch.setattr(Ledger, "judge", lambda *_, **__: ["all is lost"])
+    done = scuttled("simulate", "--seed", "5", "--scenarios", "merge")
+    assert done.code == 1, done.err
+    assert "seed 5, scenarios merge: at " in done.err
+    assert "\n    0.00 s  n1 starts, and dials n0\n" in done.err
+    assert "hint: scuttled simulate --seed 5 --scenarios merge\n" in done.err

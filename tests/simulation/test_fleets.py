@@ -1,0 +1,49 @@
+"""The life of a fleet in virtual time, as its users see it. A failure prints seed and story."""
+
+from pathlib import Path
+
+import pytest
+
+from scuttled.cli.commands.simulate import run_command
+from scuttled.models.events import Listener
+from scuttled.simulation import named_scenarios, scenarios
+from scuttled.simulation.ledger import EXCEPTIONS
+from scuttled.simulation.trial import run_fleet
+
+PAGE = Path(__file__).parents[2] / "scuttled" / "docs" / "simulation.md"
+
+
+def run(seed, names=""):
+    return run_fleet(seed, named_scenarios(names.split()), run_command)
+
+
+@pytest.mark.parametrize("names", ["restarts deleting ttl folds", "memory npm", "merge"])
+def test_a_fleet_loses_nothing(names):
+    outcome = run(1, names)
+    assert not outcome.violation, outcome.violation
+    assert all(outcome.counts.values())
+
+
+def test_a_seed_repeats_a_run_with_programs_and_commands(monkeypatch):
+    monkeypatch.setattr(scenarios, "PATIENCE_S", 5)
+    assert run(1, "program npm backup") == run(1, "program npm backup")
+
+
+def test_naming_the_drawn_scenarios_repeats_a_run(monkeypatch):
+    monkeypatch.setattr(scenarios, "PATIENCE_S", 5)
+    drawn = run(1)
+    assert run(1, " ".join(drawn.faults)) == drawn
+
+
+def test_a_run_finds_a_cursor_that_repeats_events(monkeypatch):
+    monkeypatch.setattr(scenarios, "PATIENCE_S", 5)
+    monkeypatch.setattr(Listener, "cursor", lambda listener: "")
+    violation = run(1, "restarts").violation
+    assert "an event is repeated: `emit v" in violation
+    assert "--- restarts" in violation
+
+
+def test_the_manual_has_each_scenario_and_each_exception():
+    page = " ".join(PAGE.read_text("utf-8").split())
+    expected = [*(f"`{name}`" for name in scenarios.SCENARIOS), *EXCEPTIONS.values()]
+    assert [text for text in expected if text not in page] == []
