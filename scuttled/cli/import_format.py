@@ -16,6 +16,9 @@ at its end: the checksum of an export is in its last line.
                            {"v":1,"model":"seen","type":"set","state":[1]}   all of it
         a key              {"v":1,"key":"k","value":"text"}
         the last line      {"v":1,"end":true,"keys":1,"sha256":"..."}
+
+A large model that is not a map has several lines. They have "v":2, and all but the last have
+"continues":true. Their lists and rows are joined. Earlier releases reject such a line.
 """
 
 import csv
@@ -25,7 +28,7 @@ import json
 import re
 import shlex
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -34,13 +37,21 @@ from typing import IO, Any, NamedTuple, NoReturn, TextIO
 
 from scuttled.cli.files import encoding_of
 from scuttled.cli.formatting import from_base64, kind_of, unescape
-from scuttled.cli.import_models import WITH_STATE, is_restorable, parse_updates, plain_state
+from scuttled.cli.import_models import (
+    WITH_KEEP,
+    WITH_STATE,
+    is_restorable,
+    parse_updates,
+    plain_state,
+)
 from scuttled.client.client import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from scuttled.client.json_form import parse_json
-from scuttled.errors import DataError
+from scuttled.errors import DataError, UsageError
 from scuttled.strict_json import dump_exactly, dump_json, read_exactly
 
 FORMAT = 1  # version of the export format, in the first line
+SPLIT_FORMAT = 2  # "v" in the lines of a model that has several
+SPLIT_FIELDS = ("state", "entries", "updates")  # each of these lines has a part of them
 DATA_TYPE = "map"  # the data type that has keys and values
 MS_MAX = 2**63 - 1
 TTL_MS_MAX = 100 * 366 * 86_400_000  # limit of the daemon (docs/control.md)
@@ -75,6 +86,7 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], bool]]] = {
     "models": ("their number", _is_natural),
     "exact": ("true, false", lambda value: isinstance(value, bool)),
     "ttl_ms": (f"0 to {TTL_MS_MAX}", lambda value: _is_natural(value, TTL_MS_MAX)),
+    "keep_ms": (f"0 to {TTL_MS_MAX}", lambda value: _is_natural(value, TTL_MS_MAX)),
     "expires_ms": (f"0 to {MS_MAX}", _is_natural),
     "kind": ("text, bytes, json", lambda value: value in ("text", "bytes", "json")),
 }
@@ -89,6 +101,9 @@ class Section(NamedTuple):
     # What a model that is not a map holds. For a data type from `serve --types` these are its
     # updates, or None if the file lacks them, as exports of the first releases do.
     state: Any = None
+    keep_ms: int | None = None  # of a log or events; None in exports of earlier releases
+    entries: list[bytes] | None = None  # their changes, if the file has the lifetime of each
+    earlier: Sequence[Any] = ()  # the former values of a `value`, oldest first
 
 
 class Entry(NamedTuple):
@@ -113,6 +128,7 @@ class ImportFile:
         """
         self.is_export = False
         self.prefix = ""  # only keys with this prefix were exported
+        self.ttl_ms: int | None = None  # of the map in an export of one, if it has a TTL
         self.models: int | None = None  # number of models in an export of all; else None
         self._unit = "line"  # "entry" within a JSON array
         self._number = 1  # of the line or entry that was read last
@@ -212,6 +228,7 @@ class ImportFile:
         keys = 0
         takes_keys = True  # False in an export of all models, until the line of the first
         has_ended = False
+        begun: dict[str, Any] = {}  # the fields so far of a model with several lines
         for self._number, raw_line in enumerate(text, 1):
             digest.update(previous)
             # The checksum ignores line ends and byte order marks, which editors and mail change.
@@ -224,6 +241,11 @@ class ImportFile:
             if has_ended:
                 self._fail("unexpected text after the last line of an export")
             fields = {} if text_match else self._parse_object(line.strip())
+            if begun or (self.models is not None and fields.get("v") == SPLIT_FORMAT):
+                begun = self._join_lines(begun, fields)
+                if fields.get("continues") is True:
+                    continue
+                fields, begun = {**begun, "v": FORMAT}, {}
             if text_match or "key" in fields:
                 if not takes_keys:
                     self._fail("a key before the line of its model")
@@ -237,9 +259,10 @@ class ImportFile:
             elif "scuttled_export" in fields:
                 if self._number > 1:
                     self._fail("unexpected first line of another export")
-                self._check_fields(fields, "scuttled_export", "v", "prefix", "models")
+                self._check_fields(fields, "scuttled_export", "v", "prefix", "models", "ttl_ms")
                 self.is_export = True
                 self.prefix, self.models = fields.get("prefix", ""), fields.get("models")
+                self.ttl_ms = fields.get("ttl_ms")
                 takes_keys = self.models is None
             elif fields.get("end") is True:
                 self._check_end(fields, keys, digest.hexdigest())
@@ -253,6 +276,8 @@ class ImportFile:
                 yield section
             else:
                 self._fail('missing "key"')
+        if begun:
+            raise DataError(f"{self.place}: incomplete export, which ends within a model")
         if self.is_export and self._verifies_checksum:
             if not has_ended:
                 raise DataError(f"{self.place}: incomplete export, whose last line is missing")
@@ -408,8 +433,22 @@ class ImportFile:
             message = "the file is damaged, or was edited (then use --no-checksum)"
             raise DataError(f"{self.place}: {mismatch}: {message}", hint="--no-checksum")
 
+    def _join_lines(self, begun: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields of a model's lines so far, `begun`, extended by those of the next."""
+        if "model" not in fields or fields["model"] != begun.get("model", fields["model"]):
+            self._fail("expected a further line of the model before it")
+        for name in SPLIT_FIELDS:
+            match begun.get(name), fields.get(name):
+                case list(items), list(more):
+                    items += more
+                case dict(rows), dict(more):
+                    rows.update(more)
+                case before, more if begun and (before, more) != (None, None):
+                    self._fail(f'"{name}" does not continue the line before it')
+        return begun or fields
+
     def _parse_section(self, fields: dict[str, Any]) -> Section:
-        self._check_fields(fields, "v", "ttl_ms", "exact")
+        self._check_fields(fields, "v", "ttl_ms", "keep_ms", "exact")
         model = fields.get("model")
         data_type = fields.get("type")
         if not isinstance(model, str) or not _MODEL_NAME.fullmatch(model):
@@ -426,9 +465,22 @@ class ImportFile:
         state = fields.get("state")
         if "state" not in fields or not is_restorable(data_type, state):
             self._fail(f'model of "type" {data_type!r} without a valid "state"')
+        earlier = fields.get("earlier", [])
+        if not isinstance(earlier, list):
+            self._fail('invalid "earlier" (expected a list)')
         if fields.get("exact"):
             state = plain_state(data_type, state)
-        return Section(model, 0, data_type, state)
+        if data_type not in WITH_KEEP:
+            return Section(model, 0, data_type, state, earlier=plain_state("log", earlier))
+        entries = None
+        if "entries" in fields or fields.get("lifetimes"):
+            from scuttled.cli import model_changes  # slow to import
+
+            try:
+                entries = model_changes.entry_changes(data_type, state, fields.get("entries"))
+            except (DataError, UsageError) as error:
+                self._fail(error.message)
+        return Section(model, 0, data_type, state, fields.get("keep_ms"), entries)
 
     # -- .env
 

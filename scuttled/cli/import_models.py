@@ -1,29 +1,35 @@
 """Models in an export that are not maps: what their line holds, and how they are restored.
 
 A model of a type in WITH_STATE is exported as its state, as `get` with `exact` returns it. It is
-restored by the operations of its type, and only if it is empty or replaced: merging a log or a
-counter into itself would count everything twice.
+restored only if it is empty or replaced: merging a log or a counter into itself would count
+everything twice. Earlier releases read only the state, and ignore the other fields.
 
     {"v":1,"model":"seen","type":"set","state":["a"]}
+    {"v":1,"model":"audit","type":"log","keep_ms":4000,"state":["a"],
+     "entries":[{"entry":"1a20...","expires_ms":1795400000000}]}
 
 A model of any other type, as one from `serve --types`, is exported by its updates, since only a
-daemon that has the type knows what they mean. Such a daemon merges them.
+daemon that has the type knows what they mean.
 
     {"v":1,"model":"best","type":"longest","updates":[["aGVsbG8=",7353964380160001,"0a1b.1"]],
      "clock":{"0a1b.1":7353964380160001}}
 """
 
 from collections.abc import Iterator
+from hashlib import sha256
 from typing import Any
 
 from scuttled.cli.formatting import from_base64
 from scuttled.client.json_form import parse_json, value_fields
-from scuttled.strict_json import is_same_json
+from scuttled.strict_json import dump_json, is_same_json
 
 TIME_MAX = 2**63 - 1
 WITH_STATE = ("value", "log", "events", "set", "counter", "doc", "sequence")
+WITH_KEEP = ("log", "events")
 
 _INSERT_BATCH = 200  # values that one call inserts into a sequence
+
+Fields = dict[str, Any]
 
 
 # --- types with a state ---
@@ -65,10 +71,11 @@ def restore_calls(data_type: str, state: Any) -> Iterator[tuple[str, list[Any]]]
                 yield "insert", [start, state[start : start + _INSERT_BATCH]]
         case "events":
             # Events keep the name of their entry, so that listeners skip those they have processed.
-            # An export of an earlier release has no such names.
-            for event in state:
-                entry = [event["entry"]] if "entry" in event else []
-                yield "emit", [event["name"], event["payload"], *entry]
+            # An export of the first release has no names: make up the same ones at each import.
+            for number, event in enumerate(state, 1):
+                args = [event["name"], event["payload"]]
+                author = sha256(dump_json(args).encode()).hexdigest()[:24]
+                yield "emit", [*args, event.get("entry") or f"{number:016x}{author}"]
 
 
 def state_of(data_type: str, kind: str, value: bytes) -> Any:
@@ -131,7 +138,7 @@ def is_same(data_type: str, first: Any, second: Any) -> bool:
 # --- other types ---
 
 
-def parse_updates(fields: dict[str, Any]) -> dict[str, Any] | None:
+def parse_updates(fields: Fields) -> Fields | None:
     """Return updates and clock from the line of a model, as `merge` takes them; None if invalid."""
     updates = fields.get("updates")
     clock = fields.get("clock")
@@ -140,15 +147,15 @@ def parse_updates(fields: dict[str, Any]) -> dict[str, Any] | None:
     decoded = []
     for update in updates:
         match update:
-            case [str(change), int(time), str(source)] if _is_time(time):
+            case [str(change), int(time), str(source)] if is_time(time):
                 try:
                     decoded.append([from_base64(change), time, source])
                 except ValueError:
                     return None
             case _:
                 return None
-    return {"updates": decoded, "clock": clock} if all(map(_is_time, clock.values())) else None
+    return {"updates": decoded, "clock": clock} if all(map(is_time, clock.values())) else None
 
 
-def _is_time(value: object) -> bool:
+def is_time(value: object) -> bool:
     return type(value) is int and 0 <= value <= TIME_MAX

@@ -76,7 +76,15 @@ class LogRow(NamedTuple):
         return cls._make(row[:6])
 
 
-StreamRow = ChangeRow | KeyRow | CountRow | LogRow
+class UpdateRow(NamedTuple):
+    """An update that a model holds. Rows of `dump`."""
+
+    change: bytes
+    timestamp: int
+    source: str
+
+
+StreamRow = ChangeRow | KeyRow | CountRow | LogRow | UpdateRow
 
 
 class StreamPart(NamedTuple):

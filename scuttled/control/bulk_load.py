@@ -17,20 +17,31 @@ between this check and the write.
 
 from collections import Counter
 from collections.abc import Generator, Iterable, Sequence
+from itertools import islice
 from typing import Any
 
 from scuttled.client.protocol import encode
 from scuttled.control.model_operations import check_options
 from scuttled.control.operation import Answer, Context, ControlOperation, Work, is_saved
-from scuttled.errors import Refused, StorageError, UsageError
+from scuttled.errors import DataError, Refused, StorageError, UsageError
 from scuttled.models import operations as type_operations
 from scuttled.models.map import Map, key_slot
 from scuttled.models.payload import check_values
-from scuttled.models.registry import make_model
+from scuttled.models.registry import MODELS, make_model
 from scuttled.node.node import MODELS_MAX, Node
-from scuttled.replica.change import DELETED, EXPIRES, Slot, make_change, parse
+from scuttled.replica.change import (
+    CLEAR,
+    DELETED,
+    EXPIRES,
+    SIGNED,
+    Slot,
+    make_change,
+    parse,
+    slot_of,
+)
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import ENTRY_BYTES, Scuttlebutt
+from scuttled.replica.slots import Slots
 from scuttled.replica.update import STAMP_BYTES, Instant, Source
 
 MODES = ("set", "merge", "missing")  # every key; keys that differ; keys that do not exist
@@ -42,7 +53,7 @@ Changes = dict[bytes, bytes]  # by slot; the last change of a key wins
 
 
 def write_changes(
-    model: Map | None,
+    model: Slots | None,
     changes: Iterable[tuple[bytes, bytes]],
     mode: str,
     wall_ms: int,
@@ -96,6 +107,45 @@ def _memory_bytes(changes: Iterable[bytes]) -> int:
     return sum(sizes) + len(sizes) * (ENTRY_BYTES + STAMP_BYTES)
 
 
+def _key_changes(
+    pairs: Sequence[Any], kind: Any, expires_ms: Any, default_ms: int, delete: Sequence[Any]
+) -> Changes:
+    """Return the changes that set and delete keys of a map. Raises UsageError, DataError."""
+    if len(pairs) % 2:
+        raise UsageError("load needs pairs: [key, value, key, value, ...]")
+    count = len(pairs) // 2
+    expiries = [None] * count if expires_ms is None else expires_ms
+    if not isinstance(expiries, list) or len(expiries) != count:
+        raise UsageError(f"load of {count} keys needs {count} expires_ms: [ms, nil, ...]")
+    changes: Changes = {}
+    values = check_values(kind, pairs[1::2])
+    for key, value, ms in zip(pairs[::2], values, expiries, strict=True):
+        if ms is None:
+            ms = default_ms
+        elif type(ms) is not int or not 0 <= ms <= EXPIRES_MS_MAX:
+            raise UsageError(f"invalid expires_ms {ms!r:.40} (allowed: 0 to {EXPIRES_MS_MAX}, nil)")
+        slot = key_slot(key)
+        changes[slot] = make_change(slot, *value, ms)
+    for key in delete:
+        slot = key_slot(key)
+        changes[slot] = make_change(slot, DELETED)
+    return changes
+
+
+def _checked_changes(scratch: Scuttlebutt, changes: Sequence[Any]) -> Changes:
+    """Return `changes` by slot, after trying them on an empty model. Raises DataError."""
+    if not isinstance(scratch, Slots):
+        raise DataError(f"a {scratch.data_type} has no slots to load: use merge")
+    try:
+        records = scratch.write_all(changes, 0) if changes else []
+    except Exception as error:  # code of custom types may raise anything
+        raise DataError(f"invalid change for a {scratch.data_type}: {error}") from error
+    by_slot = dict(zip(map(slot_of, records), changes, strict=True))
+    if CLEAR in by_slot or any(change[0] & SIGNED for change in changes):
+        raise DataError("invalid change: it is signed, or drops the model")
+    return by_slot
+
+
 class Bulk:
     """Requests that take effect together."""
 
@@ -103,10 +153,11 @@ class Bulk:
         self.count = 0  # requests so far
         self.failed = 0  # requests that are missing here, since they failed
         self._loads: dict[str, Changes] = {}  # by model
+        self._types: dict[str, str] = {}  # the data type of each of these models
         # Requests other than `load`, with their arguments.
         self._other_requests: list[tuple[ControlOperation, dict[str, Any]]] = []
         self._load_bytes = 0  # the size of all loads
-        self._call_bytes = 0  # the size of the arguments of all calls
+        self._call_bytes = 0  # the size of the arguments of all calls and merges
 
     def _check_size(self, node: Node) -> None:
         """Raise StorageError if the bulk can't fit, even if it replaces all existing data."""
@@ -138,11 +189,16 @@ class Bulk:
             case "call":
                 self._call_bytes += len(encode(arguments))
                 self._check_size(node)
+            case "merge":
+                if issubclass(MODELS[arguments["type"]], Slots):
+                    raise UsageError(f"merge of a {arguments['type']} can't have more: use load")
+                self._call_bytes += sum(len(update.change) for update in arguments["updates"])
+                self._check_size(node)
             case "model_drop":
                 pass
             case name:
                 raise UsageError(
-                    f"{name} can't have more (allowed: load, call, model_create, model_drop)"
+                    f"{name} can't have more (allowed: load, call, merge, model_create, model_drop)"
                 )
         if len(self._other_requests) >= NON_LOADS_MAX:
             raise UsageError(f"too many requests with more besides load (at most {NON_LOADS_MAX})")
@@ -159,37 +215,30 @@ class Bulk:
         kind: Any,
         expires_ms: Any,
         delete: Sequence[Any],
+        type: str,
+        changes: Sequence[Any],
         **_: object,
     ) -> None:
         """Check the keys of a `load`, and keep their changes. Raises ScuttledError."""
-        existing = _existing_map(node, model)
-        if len(pairs) % 2:
-            raise UsageError("load needs pairs: [key, value, key, value, ...]")
-        count = len(pairs) // 2
-        expiries = [None] * count if expires_ms is None else expires_ms
-        if not isinstance(expiries, list) or len(expiries) != count:
-            raise UsageError(f"load of {count} keys needs {count} expires_ms: [ms, nil, ...]")
-        default_expires_ms = existing.expires_ms(now.wall_ms) if existing is not None else 0
-        changes: Changes = {}
-        values = check_values(kind, pairs[1::2])
-        for key, value, ms in zip(pairs[::2], values, expiries, strict=True):
-            if ms is None:
-                ms = default_expires_ms
-            elif type(ms) is not int or not 0 <= ms <= EXPIRES_MS_MAX:
-                raise UsageError(
-                    f"invalid expires_ms {ms!r:.40} (allowed: 0 to {EXPIRES_MS_MAX}, nil)"
-                )
-            slot = key_slot(key)
-            changes[slot] = make_change(slot, *value, ms)
-        for key in delete:
-            slot = key_slot(key)
-            changes[slot] = make_change(slot, DELETED)
+        if self._types.get(model, type) != type:
+            raise Refused(f"model '{model}' is loaded as a {self._types[model]}, not a {type}")
+        if changes if type == Map.data_type else pairs or delete:
+            raise UsageError("load takes pairs and delete for a map, and changes for other types")
+        existing = _existing_model(node, model, type)
+        if type == Map.data_type:
+            default_ms = existing.expires_ms(now.wall_ms) if isinstance(existing, Map) else 0
+            by_slot = _key_changes(pairs, kind, expires_ms, default_ms, delete)
+        else:
+            by_slot = _checked_changes(
+                make_model(model, type, Author(node.author.node_id)), changes
+            )
+        self._types[model] = type
         pending = self._loads.setdefault(model, {})
-        repeated = pending.keys() & changes.keys()
-        self._load_bytes += _memory_bytes(changes.values())
+        repeated = pending.keys() & by_slot.keys()
+        self._load_bytes += _memory_bytes(by_slot.values())
         self._load_bytes -= _memory_bytes(pending[slot] for slot in repeated)
         self._check_size(node)
-        pending.update(changes)
+        pending.update(by_slot)
         self.count += 1
 
     def steps(self, context: Context, mode: str, *, dry_run: bool) -> Work:
@@ -204,13 +253,16 @@ class Bulk:
             change[0] == DELETED for changes in self._loads.values() for change in changes.values()
         )
         node.durability.check_writable(frees=only_deletes)
-        for name in self._loads:
-            _existing_map(node, name)  # it may have been created with another type meanwhile
+        for name, data_type in self._types.items():
+            _existing_model(
+                node, name, data_type
+            )  # it may have been created with another type meanwhile
         names = {arguments["model"] for _, arguments in self._other_requests}
         if len(node.models.keys() | self._loads.keys() | names) > MODELS_MAX:
             raise Refused(f"too many models (at most {MODELS_MAX})")
         names |= {name for name, changes in self._loads.items() if changes}
-        growth = self._load_bytes + (yield from self._rehearse_others(node, now))
+        counts = {name: Counter(count=0, left=0, expired=0) for name in self._loads}
+        growth = self._load_bytes + (yield from self._rehearse_others(context, counts))
         try:
             node.capacity.check_growth(growth)
         except StorageError:  # it may still fit, if it replaces or skips existing keys
@@ -218,18 +270,19 @@ class Bulk:
             node.capacity.check_growth(growth)
 
         # Write in steps. Nothing is saved before the `with` block ends.
-        counts = {name: Counter(count=0, left=0, expired=0) for name in self._loads}
         with node.durability.atomically(names):
             for name, changes in self._loads.items():
-                pending = list(changes.items())
-                for start in range(0, max(len(pending), 1), STEP_ENTRIES):
+                data_type = self._types[name]
+                how = mode if data_type == Map.data_type else "set"
+                pending = iter(changes.items())
+                for start in range(0, max(len(changes), 1), STEP_ENTRIES):
                     if start:
                         yield None
                     if not dry_run:
-                        node.create(name, Map.data_type)
-                    model = _existing_map(node, name)
-                    batch = pending[start : start + STEP_ENTRIES]
-                    batch_counts = write_changes(model, batch, mode, now.wall_ms, dry_run=dry_run)
+                        node.create(name, data_type)
+                    model = _existing_model(node, name, data_type)
+                    batch = islice(pending, STEP_ENTRIES)
+                    batch_counts = write_changes(model, batch, how, now.wall_ms, dry_run=dry_run)
                     counts[name].update(batch_counts)
                     if model is not None and not dry_run:
                         node.accepted(model)
@@ -251,13 +304,14 @@ class Bulk:
         """
         reused = 0
         for name, changes in self._loads.items():
-            model = _existing_map(node, name)
+            model = _existing_model(node, name, self._types[name])
             for number, (slot, change) in enumerate(changes.items()):
                 if number % STEP_ENTRIES == 0:
                     yield
                 current = model.change(slot) if model is not None else None
                 is_skipped = (
                     mode == "missing"
+                    and isinstance(model, Map)
                     and current is not None
                     and DELETED not in (current[0], change[0])
                 )
@@ -267,12 +321,15 @@ class Bulk:
                     reused += _memory_bytes([current])
         return reused
 
-    def _rehearse_others(self, node: Node, now: Instant) -> Generator[None, None, int]:
-        """Return the memory in bytes that requests other than `load` add.
+    def _rehearse_others(
+        self, context: Context, counts: dict[str, Counter[str]]
+    ) -> Generator[None, None, int]:
+        """Return the memory in bytes that requests other than `load` add. Counts merged updates.
 
         Calls are tried on scratch models, since a value that a type rejects must be found before
         anything is written.
         """
+        node, _, now = context
         growth = 0
         scratch: dict[str, Scuttlebutt] = {}
         for operation, arguments in self._other_requests:
@@ -287,17 +344,21 @@ class Bulk:
                 if name not in scratch:
                     raise UsageError("call with more needs a model_create with more before it")
                 type_operations.call(scratch[name], arguments["operation"], arguments["args"])
+            elif operation.name == "merge":
+                answer = operation.run(context, **{**arguments, "dry_run": True})
+                assert isinstance(answer, Answer)
+                counts.setdefault(name, Counter()).update(answer.ok)
+                growth += answer.ok["count"] * ENTRY_BYTES
             elif existing is not None:
                 growth -= existing.memory_bytes
             yield
         return growth + sum(model.memory_bytes for model in scratch.values())
 
 
-def _existing_map(node: Node, name: str) -> Map | None:
-    """Return the map of that name, or None if the model does not exist. Raises Refused if it is
-    another type or a system model."""
+def _existing_model(node: Node, name: str, data_type: str) -> Slots | None:
+    """Return the model of that name, or None if it does not exist. Raises Refused if it has another
+    type or is a system model."""
     model = node.models.get(name)
-    if name.startswith("_") or not isinstance(model, Map | None):
-        node.model_to_write(name, Map.data_type)  # raises the error
-    assert isinstance(model, Map | None)
-    return model
+    if name.startswith("_") or (model is not None and model.data_type != data_type):
+        node.model_to_write(name, data_type)  # raises the error
+    return model if isinstance(model, Slots) else None

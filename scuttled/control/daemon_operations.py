@@ -20,6 +20,7 @@ from scuttled.control.operation import (
     one_of,
 )
 from scuttled.errors import NoCommonProtocol, UsageError
+from scuttled.models.registry import MODELS
 from scuttled.node.node import Node
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.slots import Slots
@@ -77,6 +78,7 @@ def hello(context: Context, *, protocol: Any, client: str = "") -> Answer:
             "incarnation": node.settings.incarnation.hex(),
             "cluster": node.settings.cluster,
             "namesakes": sorted(node.members.namesakes()),
+            "types": {name: issubclass(cls, Slots) for name, cls in MODELS.items()},
         }
     )
 

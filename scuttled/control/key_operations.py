@@ -43,7 +43,7 @@ from scuttled.errors import DataError, Refused, UsageError
 from scuttled.models.events import ANY_SOURCE, Events, Listener, check_name, read_cursor
 from scuttled.models.map import TTL_MS_MAX, Map, key_slot
 from scuttled.models.payload import check_value
-from scuttled.models.registry import dump_value
+from scuttled.models.registry import MODELS, dump_value
 from scuttled.node.node import DEFAULT_MODEL, Node
 from scuttled.replica.change import CLEAR, OWN, SLOT_BYTES_MAX, Slot, make_change, parse, slot_of
 from scuttled.replica.slots import Slots
@@ -160,9 +160,9 @@ def _load_writes(node: Node, fields: Fields) -> str:
 
 def _load_cost(fields: Fields) -> int:
     """Return the number of keys that a `load` may write or delete."""
-    pairs, deleted = fields.get("pairs"), fields.get("delete")
-    count = len(pairs) // 2 if isinstance(pairs, list) else 0
-    return max(count + (len(deleted) if isinstance(deleted, list) else 0), 1)
+    lists = (fields.get(name) for name in ("pairs", "delete", "changes"))
+    pairs, deleted, changes = (len(items) if isinstance(items, list) else 0 for items in lists)
+    return max(pairs // 2 + deleted + changes, 1)
 
 
 @control_operation(writes=_load_writes, cost=_load_cost)
@@ -176,8 +176,10 @@ def load(
     mode: Annotated[str, one_of(MODES)] = "set",
     delete: Sequence[Any] = (),
     dry_run: bool = False,
+    type: Annotated[str, one_of(MODELS)] = Map.data_type,
+    changes: Sequence[Any] = (),
 ) -> Work:
-    """Write many keys of one model. Return how many were written."""
+    """Write many keys of a map, or `changes` of another type. Return how many were written."""
     bulk = Bulk()
     bulk.load(
         context.node,
@@ -187,6 +189,8 @@ def load(
         kind=kind,
         expires_ms=expires_ms,
         delete=delete,
+        type=type,
+        changes=changes,
     )
     answer = yield from bulk.steps(context, mode, dry_run=dry_run)
     return answer._replace(ok=answer.ok["models"][model])

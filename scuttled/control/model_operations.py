@@ -1,9 +1,11 @@
 """Operations on models of any type, and the backup of those with custom types."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Annotated, Any
 
 from scuttled.client import protocol
+from scuttled.client.rows import UpdateRow
 from scuttled.control.daemon_operations import model_row, model_rows
 from scuttled.control.operation import (
     NOTHING,
@@ -11,9 +13,12 @@ from scuttled.control.operation import (
     Answer,
     Context,
     Fields,
+    Part,
+    Parts,
     between,
     control_operation,
     one_of,
+    search,
     text,
 )
 from scuttled.errors import DataError, Refused, TooManySources, UsageError
@@ -22,20 +27,24 @@ from scuttled.models.map import Map
 from scuttled.models.payload import exact
 from scuttled.models.registry import MODELS, make_model
 from scuttled.node.node import DEFAULT_MODEL, Node
-from scuttled.replica.change import CLEAR, DELETED, parse
+from scuttled.replica.change import CLEAR, DELETED, OPTIONS, parse
 from scuttled.replica.hlc import Author
+from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.signatures import change_of
 from scuttled.replica.slots import OPTION_MS_MAX, Slots
 from scuttled.replica.sources import check_together
 from scuttled.replica.update import (
     CHANGE_BYTES_MAX,
+    STAMP_BYTES,
     TICKS_PER_MS,
     TIMESTAMP_MAX,
+    Instant,
     Source,
     Update,
     parse_source,
     source_text,
     stamp,
+    timestamp_of,
 )
 from scuttled.replica.version_vector import Clock
 
@@ -165,16 +174,63 @@ def call(
     return Answer({"result": result}, until)
 
 
-# --- backup and restore of models with custom data types (`serve --types`) ---
+# --- backup and restore ---
 #
-# The operations of such a type are unknown, so a backup contains the model's updates. There are two
-# ways to restore them:
+# `dump` reads a model of any size. There are two ways to restore its updates:
 #
-# * A type that is a subclass of Slots is written again, with new timestamps, like all other models.
-#   Its changes mean the same for every author; a RESET relies on that, too.
-# * Any other type is known only by its two methods that read and apply updates. Its updates are
-#   restored unchanged, with their timestamps, their sources and the clock that covers them. Merging
+# * A type that is a subclass of Slots is written again by `load`, with new timestamps. Its changes
+#   mean the same for every author.
+# * Any other type is known only by its two methods that read and apply updates. `merge` restores
+#   them unchanged, with their timestamps, their sources and the clock that covers them. Merging
 #   them twice is harmless.
+#
+# Clients of earlier releases use `updates` and `merge` for all custom types, in one request each.
+
+DUMP_STEP_ENTRIES = 1000  # updates that are read without a pause
+DUMP_STEP_BYTES = 256 << 10
+
+
+@control_operation(writes=NOTHING)
+@search
+def dump(context: Context, *, model: str) -> Parts:
+    """Stream the updates that make up a model at this moment, and end with its clock.
+
+    Deleted and expired slots are left out.
+    """
+    target = context.node.model(model)
+    clock = target.clock.copy_times()
+    entries: Iterable[tuple[bytes | None, Source]]
+    if isinstance(target, Slots):
+        pieces = target.log.snapshot()
+        entries = chain.from_iterable(zip(p.records, p.sources, strict=True) for p in pieces)
+    else:
+        history = list(target.history(Clock()))
+        entries = ((update.record, update.source) for update in history)
+        # The clock does not list folded sources, but their updates have to stay covered.
+        clock |= {source: target.clock[source] for source in {u.source for u in history}}
+    yield Part([])
+    rows: list[UpdateRow] = []
+    size = 0
+    for number, (record, source) in enumerate(entries, 1):
+        change = None if record is None else _change_to_dump(target, record, source, context.now)
+        if record is not None and change is not None:
+            rows.append(UpdateRow(change, timestamp_of(record), source_text(source)))
+            size += len(change)
+        if size >= DUMP_STEP_BYTES or number % DUMP_STEP_ENTRIES == 0:
+            yield Part(rows)
+            rows, size = [], 0
+    yield Part(rows, end={"clock": {source_text(source): time for source, time in clock.items()}})
+
+
+def _change_to_dump(
+    model: Scuttlebutt, record: bytes, source: Source, now: Instant
+) -> bytes | None:
+    """Return the change in a record, without a signature, or None if a backup does not need it."""
+    if not isinstance(model, Slots):
+        return record[STAMP_BYTES:]
+    slot = parse(record, source)
+    return change_of(record) if slot.slot == OPTIONS or model.is_shown(slot, now.wall_ms) else None
+
 
 UPDATES_BYTES_MAX = 2 << 20  # of a model's updates in one answer or request
 ROW_BYTES = 64  # overhead per update, in addition to its change
@@ -260,6 +316,8 @@ def merge(
     node = context.node
     max_timestamp = (context.now.wall_ms + node.max_skew_ms) * TICKS_PER_MS
     existing = node.models.get(model)
+    if model.startswith("_") or (existing is not None and existing.data_type != type):
+        node.model_to_write(model, type)  # raises the error, also in a dry run
     # Try the updates on a scratch model, to find invalid ones before anything is written.
     probe = make_model(model, type, Author(node.author.node_id))
     try:
@@ -291,13 +349,13 @@ def merge(
         known = existing.clock if existing is not None else Clock()
         new = [u for u in updates if not known.covers(u.source, u.timestamp)]
         counts = {"count": len(new), "left": len(updates) - len(new), "deleted": 0}
+        try:
+            check_together(known, clock, model)
+        except TooManySources as error:
+            raise DataError(error.message) from None
         if dry_run:
             return Answer(counts)
         target = node.model_to_write(model, type)
-        try:
-            check_together(target.clock, clock, model)
-        except TooManySources as error:
-            raise DataError(error.message) from None
         target.receive([(update.source, [update.record]) for update in new], stamp(max_timestamp))
         # The clock comes last: it also covers updates that were forgotten where it was written.
         # As in a session, no commit may cover the future (I9).

@@ -73,7 +73,7 @@ class Entries(Slots):
         """
         now_ms = self.now_ms()
         keep_ms = self.option_ms("keep_ms")
-        slot = _slot_of(name) if name else fresh_slot(self.author, now_ms)
+        slot = slot_named(name) if name else fresh_slot(self.author, now_ms)
         if name and self.live(slot, now_ms) is not None:
             return name
         self.fill(slot, kind, payload, now_ms, now_ms + keep_ms if keep_ms else 0)
@@ -81,7 +81,7 @@ class Entries(Slots):
 
     def take_out(self, name: str) -> bool:
         """Remove an entry everywhere. Returns whether it existed. Raises DataError if invalid."""
-        slot = _slot_of(name)
+        slot = slot_named(name)
         if self.live(slot, self.now_ms()) is None:
             return False
         self.fill(slot, DELETED, b"", self.now_ms())
@@ -94,14 +94,14 @@ class Entries(Slots):
     def find_label(self, label: bytes) -> Slot | None:
         """Return the entry that a reader sees under that label, or None."""
         try:
-            slot = _slot_of(label.rpartition(b"/")[2].decode())
+            slot = slot_named(label.rpartition(b"/")[2].decode())
         except (DataError, UnicodeDecodeError):
             return None
         entry = self.live(slot, self.now_ms())
         return entry if entry is not None and self.label(entry) == label else None
 
 
-def _slot_of(name: str) -> bytes:
+def slot_named(name: str) -> bytes:
     """Return the slot of the entry with that name. Raises DataError if the name is not valid."""
     try:
         slot = MARK + bytes.fromhex(name)

@@ -39,6 +39,9 @@ SCAN_ENTRIES_MAX = 1000  # events that are examined in one call
 # model's clock may have the time of a fold here (see membership/cleanup). That is harmless, since
 # the fold is older than the start of the listener.
 ANY_SOURCE = Source(bytes(SOURCE_BYTES))
+# Restored events raise the entry ANY_SOURCE, too. This entry then has the first bytes of the author
+# of the last one, since events of several authors can have the same time.
+LAST_RESTORED = Source(b"\xff" * SOURCE_BYTES)
 
 
 class Event(NamedTuple):
@@ -76,6 +79,8 @@ class Listener:
         # The times of bridged sources in the first cursor, and the results of `_replaced_until`.
         self._bridged = {at for source, at in self.heard.items() if not life_of(source)}
         self._replaced: dict[Source, int] = {}
+        # The end of the log and the cursor when this listener began.
+        self._start = (model.log.end, dict(self.heard))
 
     @property
     def heard(self) -> dict[Source, int]:
@@ -136,12 +141,28 @@ class Listener:
     def _is_known_copy(self, slot: Slot) -> bool:
         """Return True if this is a copy of an event that the listener must not report.
 
-        A RESET or an import writes events again under another source. A copy is skipped if the
-        listener has processed the original, or started after it was emitted.
+        An import writes events again, oldest first. A copy is skipped if the listener has processed
+        the original or another copy, or started after it was emitted. Otherwise the cursor moves
+        past it: by two entries for all authors, so that it does not grow with their number.
         """
-        author = made_by(slot)
-        known = max(self.heard.get(author, 0), self.heard.get(ANY_SOURCE, 0))
-        return slot.source != author and known >= made_at(slot)
+        author, time = made_by(slot), made_at(slot)
+        if slot.source == author and slot.timestamp <= time:
+            return False
+        rank = (time, int.from_bytes(author[:7], "big"))
+
+        def restored(heard: Mapping[Source, int]) -> tuple[int, int]:
+            return heard.get(ANY_SOURCE, 0), heard.get(LAST_RESTORED, 1 << 56)
+
+        # A copy is read after later updates of its author, and these have moved the cursor. If it
+        # was here from the start, the listener has not come across its original since then.
+        start_end, start_heard = self._start
+        heard = start_heard if self._follower.position < start_end else self.heard
+        if time <= heard.get(author, 0) or rank <= restored(heard):
+            return True
+        # A copy that is older than its name is from clock repair, and one without a life from npm.
+        if time < slot.timestamp and life_of(slot.source) and rank > restored(self.heard):
+            self._follower.given.update(zip((ANY_SOURCE, LAST_RESTORED), rank, strict=True))
+        return False
 
     def cursor(self) -> str:
         """Return the cursor as text. `read_cursor` reads it on any node."""

@@ -29,6 +29,7 @@ class Follower:
         # The clock that describes all updates returned so far.
         self.given = dict(given or {})
         self._cursor = 0
+        self.position = -1  # in the log, of the update that was returned last
         # Updates that were read from the log and are to be examined next, as a heap.
         self._waiting: list[_Entry] = []
         # Updates that the clock does not cover yet, or that are not on disk, as a heap for each
@@ -62,6 +63,7 @@ class Follower:
                 continue
             for _, record, _ in self.model.log.entries(position, position + 1):  # none: a hole
                 self.given[source] = timestamp_of(stamp)
+                self.position = position
                 return parse(record, source)
         return None
 

@@ -4,6 +4,11 @@ import json
 
 import pytest
 
+from scuttled.cli.commands import export
+from scuttled.control import bulk_load, key_operations
+from scuttled.control.requests import OPERATIONS
+from scuttled.replica.change import CLEAR
+
 FAR_MS = 4_000_000_000_000  # in the year 2096
 STRAY = b"\x90".decode("utf-8", "surrogateescape")
 
@@ -14,7 +19,7 @@ MADE = {
     "log": [("append", STRAY), ("append", "\\x90"), ("append", {"value_b64": "kA=="})],
     "doc": [("put", "row", {"a": STRAY, "b": "\\x90"}), ("put", "other", {"f": None})],
     "sequence": [("insert", 0, [1, "two", {"three": 3}]), ("unshift", "zero"), ("push", STRAY)],
-    "value": [("set", {"kind": "json", "value": 1})],
+    "value": [("set", STRAY), ("set", None), ("set", {"kind": "json", "value": 1})],
     "events": [("emit", "e", STRAY), ("emit", "e", "2")],
 }
 
@@ -158,7 +163,34 @@ def test_only_an_unused_or_replaced_model_gets_the_ttl_of_the_file(fleet):
     assert ttls() == [3_600_000, 3_600_000]
 
 
-def test_a_model_that_is_too_large_for_one_answer_is_skipped(daemon, tmp_path):
+@pytest.fixture
+def older(monkeypatch):
+    """Daemons greet as those of release 2936c790 do, and have no `dump`."""
+    hello = OPERATIONS["hello"]
+
+    def greet(*args, **fields):
+        answer = hello.run(*args, **fields)
+        del answer.ok["types"]
+        return answer
+
+    monkeypatch.setitem(OPERATIONS, "hello", hello._replace(run=greet))
+    monkeypatch.delitem(OPERATIONS, "dump")
+
+
+def test_an_older_daemon_is_backed_up_and_restored(older, fleet):
+    one, other = fleet.daemon("one"), fleet.daemon("other")
+    fill_all(one)
+    one.cli("model", "create", "a-log", "--type", "log", "--keep", "1h")
+    file = one.cli("export", "--all-models").stdout
+    imported(other, "-", stdin=file)
+    assert lines_of(other) == lines_of(one)
+    assert other.ask("model_info", model="a-log")["keep_ms"] == 3_600_000
+    call(other, "a-counter", "add", 1000)
+    imported(other, "--mode", "replace", "--yes", "-", stdin=file)
+    assert lines_of(other) == lines_of(one)
+
+
+def test_a_model_that_is_too_large_for_an_older_daemon_is_skipped(older, daemon, tmp_path):
     daemon.cli("set", "k", "v")
     daemon.cli("model", "create", "log", "--type", "log")
     for _ in range(3):
@@ -167,6 +199,160 @@ def test_a_model_that_is_too_large_for_one_answer_is_skipped(daemon, tmp_path):
     assert "scuttled: skipped log: the export is incomplete\n" in said
     assert json.loads((tmp_path / "all").read_text().partition("\n")[0])["models"] == 1
     daemon.fails(65, "-m", "log", "export")
+
+
+def call(daemon, model, operation, *args):
+    return daemon.ask("call", model=model, operation=operation, args=list(args))["result"]
+
+
+@pytest.mark.parametrize("line_bytes", [export.LINE_BYTES, 5000])
+@pytest.mark.parametrize("data_type", ["log", "events", "set", "doc", "sequence"])
+def test_a_model_comes_back_whatever_its_size(fleet, monkeypatch, data_type, line_bytes):
+    """It is larger than one answer, and has more entries than a bulk has calls."""
+    monkeypatch.setattr(export, "LINE_BYTES", line_bytes)
+    monkeypatch.setattr(key_operations, "MODEL_BYTES_MAX", 1000)
+    monkeypatch.setattr(bulk_load, "NON_LOADS_MAX", 2)
+    one, other = fleet.daemon("one"), fleet.daemon("other")
+    operation, args = {
+        "log": ("append", lambda n: [n]),
+        "events": ("emit", lambda n: ["e", n]),
+        "set": ("add", lambda n: [n]),
+        "doc": ("put", lambda n: [f"row/{n}", {"a/b": n}]),
+        "sequence": ("unshift", lambda n: [n]),
+    }[data_type]
+    one.ask("model_create", model="m", type=data_type)
+    calls = [("call", {"model": "m", "operation": operation, "args": args(n)}) for n in range(1100)]
+    with one.client() as client:
+        list(client.pipeline(calls))
+    file = one.cli("-m", "m", "export").stdout
+    versions = {json.loads(line)["v"] for line in file.splitlines()[1:-1]}
+    assert versions == {2 if line_bytes == 5000 else 1}
+    assert imported(other, "-", stdin=file) == "1,100 keys imported into m\n"
+    assert other.node.models["m"].to_json() == one.node.models["m"].to_json()
+
+
+@pytest.mark.parametrize("data_type", ["log", "events"])
+def test_entries_keep_their_names_their_lifetimes_and_the_option_keep(fleet, data_type):
+    one, other = fleet.daemon("one"), fleet.daemon("other")
+    for keep_ms in (0, 60_000, 3_600_000):
+        one.ask("model_create", model="m", type=data_type, keep_ms=keep_ms)
+        call(one, "m", "append" if data_type == "log" else "emit", f"for-{keep_ms}")
+    file = one.cli("-m", "m", "export").stdout
+    fleet.time.sleep(61)
+    assert imported(other, "-", stdin=file) == "2 keys imported into m, 1 expired\n"
+    assert held(other, "m") == held(one, "m")
+    assert other.ask("model_info", model="m")["keep_ms"] == 3_600_000
+    other.ask("model_create", model="m", type=data_type, keep_ms=5)
+    imported(other, "--mode", "replace", "--yes", "-", stdin=file)
+    assert other.ask("model_info", model="m")["keep_ms"] == 3_600_000
+
+
+def test_an_export_of_one_map_has_its_ttl(daemon):
+    daemon.cli("model", "create", "brief", "--ttl", "1h")
+    file = daemon.cli("-m", "brief", "export").stdout
+    imported(daemon, "-m", "copy", "-", stdin=file)
+    imported(daemon, "-m", "part", "--under", "old/", "-", stdin=file)
+    ttls = [daemon.ask("model_info", model=name)["ttl_ms"] for name in ("copy", "part")]
+    assert ttls == [3_600_000, 0]
+
+
+def test_a_value_keeps_its_history(fleet):
+    one, other = fleet.daemon("one"), fleet.daemon("other")
+    one.ask("model_create", model="m", type="value")
+    for value in (STRAY, {"kind": "json", "value": 1}, None):
+        call(one, "m", "set", value)
+    imported(other, "-", stdin=one.cli("-m", "m", "export").stdout)
+    assert call(other, "m", "history") == call(one, "m", "history")
+
+
+def events_of(daemon, cursor_file):
+    """Return the payloads that a listener with this cursor file receives."""
+    done = daemon.cli("on", "--cursor-file", str(cursor_file), "--for", "1s", check=False)
+    assert done.returncode == (0 if done.stdout else 75), done
+    return [line.split("\t")[2] for line in done.stdout.decode().splitlines()]
+
+
+def test_events_come_back_with_the_kind_and_the_bytes_of_their_payload(fleet):
+    one, other = fleet.daemon("one"), fleet.daemon("other")
+    large = b"[%b0]" % (b"0," * 250_000)  # with spaces, it would be too large
+    payloads = [("json", JSON_TEXT), ("json", large), ("json", b'"x"'), ("bytes", b"text")]
+    for kind, value in payloads:
+        one.ask("emit", name="e", kind=kind, value=value)
+    imported(other, "-", stdin=one.cli("export", "--all-models").stdout)
+    events = other.node.models["events"]
+    assert [events.value(slot) for slot in events.shown()] == payloads
+
+
+@pytest.mark.parametrize("mode", ["merge", "missing", "replace"])
+@pytest.mark.parametrize("omitted", [(), ("lifetimes",), ("lifetimes", "entry")])
+def test_restored_events_run_once_however_often_and_wherever(fleet, tmp_path, mode, omitted):
+    """Exports of earlier releases lack the `omitted` fields."""
+    old = fleet.daemon("old")
+    for payload in ("1", "2"):
+        old.cli("emit", "e", payload)
+    text = old.text("-m", "events", "export")
+    for name in omitted:
+        text = text.replace(f'"{name}"', '"unknown"')
+    args = ("--mode", mode, "--yes", "--no-checksum", "-")
+    a, b = fleet.chain("a", "b")
+    imported(a, *args, stdin=text.encode())
+    assert events_of(a, tmp_path / "cursor") == ["1", "2"]
+    for daemon in (b, a, a):
+        daemon.wait("--synced")
+        daemon.cli("model", "drop", "events", "--yes")
+        imported(daemon, *args, stdin=text.encode())
+        daemon.wait("--synced")
+        assert [call(each, "events", "size") for each in (a, b)] == [2, 2]
+        assert events_of(a, tmp_path / "cursor") == events_of(b, tmp_path / "cursor") == []
+    b.cli("emit", "e", "new")
+    assert events_of(a, tmp_path / "cursor") == ["new"]
+
+
+def test_replace_writes_only_the_events_that_differ(daemon, tmp_path):
+    entries = [call_emit(daemon, payload) for payload in (b"kept", b"removed")]
+    file = daemon.cli("-m", "events", "export").stdout
+    call_emit(daemon, b"later")
+    assert events_of(daemon, tmp_path / "cursor") == ["kept", "removed", "later"]
+    call(daemon, "events", "remove", entries[1])
+    said = imported(daemon, "--mode", "replace", "--yes", "-", stdin=file)
+    assert said == "1 key imported into events, 1 left alone, 1 deleted\n"
+    assert events_of(daemon, tmp_path / "cursor") == []
+    assert events_of(daemon, tmp_path / "new cursor") == ["kept", "removed"]
+
+
+def call_emit(daemon, payload):
+    return daemon.ask("emit", name="e", kind="text", value=payload)["entry"]
+
+
+def test_nodes_that_import_the_same_file_before_they_meet_have_everything_once(fleet):
+    old, a, b = (fleet.daemon(name) for name in ("old", "a", "b"))
+    fill_all(old)
+    file = old.cli("export", "--all-models").stdout
+    for daemon in (a, b):
+        imported(daemon, "-", stdin=file)
+    b.ask("join", addresses=[fleet.address("a")])
+    b.wait("--peers", "1", "--synced")
+    for data_type in MADE:
+        assert b.text("-m", f"a-{data_type}", "get") == old.text("-m", f"a-{data_type}", "get")
+
+
+def test_a_replaced_counter_counts_the_next_addition_of_an_absent_node_once(fleet):
+    a, b = fleet.chain("a", "b")
+    b.ask("model_create", model="hits", type="counter")
+    call(b, "hits", "add", 100)
+    b.wait("--synced")
+    file = a.cli("-m", "hits", "export").stdout
+    call(a, "hits", "add", 5000)
+    b.stop()
+    imported(a, "--mode", "replace", "--yes", "-", stdin=file)
+    assert call(a, "hits", "get") == 100
+    assert not a.node.models["hits"].lookup(CLEAR), "the sum of b would outrank a drop"
+    a.stop()
+    b.start()
+    call(b, "hits", "add", 1)
+    a.start()
+    b.wait("--peers", "1", "--synced")
+    assert [call(daemon, "hits", "get") for daemon in (a, b)] == [101, 101]
 
 
 def test_an_export_to_a_file_has_a_header_sorted_keys_and_a_trailer(daemon, tmp_path):

@@ -7,6 +7,8 @@ import pytest
 from support.own_types import ENV
 from support.waiting import until
 
+from scuttled import Scuttlebutt, operation
+from scuttled.cli.commands import export
 from scuttled.models.registry import MODELS
 
 
@@ -115,6 +117,54 @@ def test_an_export_restores_users_types_on_all_nodes(fleet):
     c.cli("-m", "best", "call", "say", "longer than all of that")
     c.cli("import", "-", stdin=file)
     assert own(c)["best"] == '"longer than all of that"\n'
+
+
+class Notes(Scuttlebutt):
+    """A type without slots that keeps every update."""
+
+    data_type = "notes"
+
+    def __init__(self, *args):
+        super().__init__(*args)
+        self.notes = {}
+
+    def history(self, clock):
+        notes = (note for _, note in sorted(self.notes.items()))
+        return [note for note in notes if not clock.covers(note.source, note.timestamp)]
+
+    def apply_update(self, update):
+        return self.notes.setdefault((update.timestamp, update.source), update) is update
+
+    @operation
+    def tag(self, name):
+        """Add a note."""
+        self.local_update(name)
+
+
+@pytest.mark.parametrize("data_type", ["notes", "tags"])
+def test_a_users_type_that_is_larger_than_a_request_comes_back(fleet, monkeypatch, data_type):
+    monkeypatch.setattr(export, "LINE_BYTES", 1 << 20)
+    env = {"SCUTTLED_TYPES": f"{__name__}:Notes,support.own_types:Tags"}
+    a, b = fleet.daemon("a", env=env), fleet.daemon("b", env=env)
+    a.cli("model", "create", "m", "--type", data_type)
+    tags = ({"model": "m", "operation": "tag", "args": [f"{n:04000}"]} for n in range(1100))
+    with a.client() as client:
+        list(client.pipeline(("call", fields) for fields in tags))
+    said = b.cli("import", "-", stdin=a.cli("-m", "m", "export").stdout).stderr
+    assert said == b"1,100 keys imported into m\n"
+    assert b.node.models["m"].to_json() == a.node.models["m"].to_json()
+
+
+@pytest.mark.parametrize("model", ["best", "tags"])
+def test_an_invalid_update_of_a_users_type_prevents_the_whole_import(fleet, model):
+    a, b = fleet.daemon("a", env=ENV), fleet.daemon("b", env=ENV)
+    lines = [json.loads(line) for line in filled(a).splitlines()]
+    for line in lines:
+        if line.get("model") == model:  # of no known kind, and from the future
+            line["updates"].append(["HwABeA==", 2**62, line["updates"][0][2]])
+    file = "\n".join(map(json.dumps, lines)).encode()
+    assert "nothing imported" in b.fails(65, "import", "--no-checksum", "-", stdin=file)
+    assert (names(b), b.text("ls")) == (["default"], "")
 
 
 def test_an_imported_model_keeps_its_clock_when_the_daemon_is_killed(fleet):

@@ -6,17 +6,16 @@ before it. `import_format` shows examples.
 
 import re
 import time
-from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, option
 from scuttled.cli.files import open_atomically
-from scuttled.cli.import_format import DATA_TYPE, FORMAT
-from scuttled.cli.import_models import WITH_STATE, plain_state, state_of
+from scuttled.cli.import_format import DATA_TYPE, FORMAT, SPLIT_FIELDS, SPLIT_FORMAT
+from scuttled.cli.import_models import WITH_STATE
 from scuttled.cli.progress import Progress
 from scuttled.cli.settings import Settings
 from scuttled.client.client import Client
@@ -33,7 +32,7 @@ def export(
     settings: Settings,
     file: str = argument("[FILE]", default="-", complete="files"),
     prefix: str = option("--prefix P", "Export only keys that begin with P.", default=""),
-    all_models: bool = option("--all-models", "Export all models, with their types and TTLs."),
+    all_models: bool = option("--all-models", "Export all models, with their types and options."),
     tsv: bool = option("--tsv", "Write KEY, tab, VALUE; no expiry, no checksum."),
 ) -> None:
     """Write the whole model to FILE or standard output.
@@ -50,7 +49,7 @@ def export(
     """
     if tsv and all_models:
         raise UsageError("--tsv and --all-models cannot be used together")
-    skipped: list[str] = []  # models that are too large to be exported
+    skipped: list[str] = []  # models that are too large for a daemon of an earlier release
     with settings.connect() as client:
         if all_models:
             models = client.request("model_list")["models"]
@@ -65,12 +64,14 @@ def export(
         if prefix and not (all_models or is_one_map):
             message = f"model '{settings.model}' is a {models[0]['type']}"
             raise Refused(f"--prefix requires a map, but {message}")
+        ttl_ms = models[0]["ttl_ms"] if is_one_map and not prefix else 0
         header = {
             "scuttled_export": FORMAT,
             **({"model": models[0]["name"]} if is_one_map else {"models": len(models)}),
             "node": client.daemon.get("node"),
             "time_ms": int(time.time() * 1000),
             **({"prefix": prefix} if prefix else {}),
+            **({"ttl_ms": ttl_ms} if ttl_ms else {}),
         }
         keys = sum(model["keys"] for model in models)
         with Progress("exporting", keys, settings) as progress:
@@ -106,10 +107,14 @@ def export(
 Fields = dict[str, Any]
 
 _SURELY_FITS_BYTES = 100 << 10  # a model of this size fits into one answer, even if all is escaped
+LINE_BYTES = 16 << 20  # a larger model has several lines, which limits the memory for one
+_UPDATE_BYTES = 32  # of an update in a line, besides its change
 
 
 def _can_export(client: Client, model: Fields) -> bool:
-    """Return False for a model that has to be read in one answer, and is too large for that."""
+    """Return False if the daemon can only send a model in one answer, and it is too large."""
+    if "types" in client.daemon:
+        return True
     has_state = model["type"] in WITH_STATE
     if model["type"] == DATA_TYPE or (model["bytes"] <= _SURELY_FITS_BYTES and has_state):
         return True
@@ -138,15 +143,32 @@ def _model_items(
         for row in latest(progress.track(rows)):
             if row.key.startswith(prefix):
                 yield row
-    elif data_type not in WITH_STATE:
-        answer = client.request("updates", model=name)
-        updates = [[b64encode(change).decode(), *stamp] for change, *stamp in answer["updates"]]
-        yield {**line, "updates": updates, "clock": answer["clock"]}
     else:
-        answer = client.request("get", model=name, exact=True)
-        state = state_of(data_type, answer["kind"], answer["value"])
-        exact = {"exact": True} if plain_state(data_type, state) != state else {}
-        yield {**line, **exact, "state": state}
+        from scuttled.cli import model_changes  # slow to import
+
+        fields, size = model_changes.read_line(client, name, data_type, progress.advance)
+        count = (size + _UPDATE_BYTES * model["keys"]) // LINE_BYTES + 1
+        yield from _split({**line, **fields}, count)
+
+
+def _split(line: Fields, count: int) -> Iterator[Fields]:
+    """Yield the line of a model as `count` lines, each with a part of its lists or rows."""
+    if count == 1 or line["type"] in ("counter", "value"):
+        yield line
+        return
+    items = {
+        name: iter(whole.items() if isinstance(whole, dict) else whole)
+        for name, whole in line.items()
+        if name in SPLIT_FIELDS
+    }
+    for number in range(1, count + 1):
+        parts = {n: type(line[n])(islice(items[n], len(line[n]) // count + 1)) for n in items}
+        yield {
+            "v": SPLIT_FORMAT,
+            **line,
+            **parts,
+            **({"continues": True} if number < count else {}),
+        }
 
 
 # --- the lines of an export ---

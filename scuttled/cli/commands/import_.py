@@ -10,23 +10,24 @@ Maps are set key by key. `import_models` restores the other types.
 import os
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, option
 from scuttled.cli.files import input_name, open_to_reread
 from scuttled.cli.import_format import DATA_TYPE, ImportFile, Section
-from scuttled.cli.import_models import WITH_STATE, is_same, plain_state, restore_calls, state_of
+from scuttled.cli.import_models import WITH_KEEP, WITH_STATE, is_same, plain_state, restore_calls
 from scuttled.cli.model_keys import existing
 from scuttled.cli.progress import Progress
 from scuttled.cli.settings import Settings
 from scuttled.client.client import BATCHES, KEY_BYTES_MAX, Client
 from scuttled.client.verbs import Change, Request, batched, in_parts
 from scuttled.errors import DataError, Refused, ScuttledError, Stopped, UsageError
+from scuttled.replica.change import DELETED
 from scuttled.units import counted
 
 
@@ -91,9 +92,26 @@ Fields = dict[str, Any]
 
 _KEYS_PER_S = 10_000  # rate at which the slowest daemon writes, for the timeout
 _NOTHING_IMPORTED = "nothing imported"
+_REQUEST_ITEMS = 500  # changes or updates in one request
+_REQUEST_BYTES = 256 << 10
+
+T = TypeVar("T")
 
 
-@dataclass(slots=True)
+def _in_requests(items: Iterable[T], size: Callable[[T], int]) -> Iterator[list[T]]:
+    """Yield `items` in lists that fit into one request. There is at least one."""
+    batch: list[T] = []
+    total = 0
+    for item in items:
+        if len(batch) >= _REQUEST_ITEMS or total >= _REQUEST_BYTES:
+            yield batch
+            batch, total = [], 0
+        batch.append(item)
+        total += size(item)
+    yield batch
+
+
+@dataclass(slots=True, eq=False)
 class ModelImport:
     """One model of the file, and the model that it is imported into."""
 
@@ -110,6 +128,16 @@ class ModelImport:
     @property
     def data_type(self) -> str:
         return self.section.data_type if self.section else DATA_TYPE
+
+    @property
+    def state(self) -> Any:
+        return self.section.state if self.section else None
+
+
+def _load_requests(part: ModelImport, changes: list[bytes]) -> list[Request]:
+    """Return the requests that write changes to a model that is not a map."""
+    fields = {"model": part.model, "type": part.data_type, "pairs": []}
+    return [("load", {**fields, "changes": batch}) for batch in _in_requests(changes, len)]
 
 
 @dataclass
@@ -253,6 +281,8 @@ class ImportRun:
         maps = [part for part in self._targets if part.data_type == DATA_TYPE]
         with_state = [part for part in self._targets if part.data_type in WITH_STATE]
         custom = [part for part in self._targets if part not in maps and part not in with_state]
+        types = client.daemon.get("types", {})  # {} if the daemon can't stage custom types
+        staged = [part for part in custom if part.data_type in types and part.state is not None]
 
         # Stage deletions, new models, and the content of models that are not maps.
         if self.mode == "replace":
@@ -262,10 +292,15 @@ class ImportRun:
                     keys = existing(client, part.model, (prefix,), prefix=True)
                     part.surplus = [key for key in keys if not part.keys.get(key)]
             self._confirm([part.model for part in with_state if part.existing_count])
-        requests = [self._finish_map_requests(client, part) for part in maps]
-        requests += [self._restore_requests(client, part) for part in with_state]
-        for _ in self._stage(client, chain.from_iterable(requests)):
-            pass
+        for part in (*maps, *with_state, *staged):  # one model at a time, to save memory
+            if part.data_type == DATA_TYPE:
+                requests = self._finish_map_requests(client, part, file)
+            elif part.data_type in WITH_STATE:
+                requests = self._restore_requests(client, part)
+            else:
+                requests = self._custom_requests(client, part)
+            for _ in self._stage(client, requests):
+                pass
 
         # From here on, the daemon may write everything even if this command ends.
         self._outcome = "the daemon may still be writing: run the import again to complete it"
@@ -274,22 +309,24 @@ class ImportRun:
         else:
             wait_s = client.timeout_s
             if wait_s is not None:
-                wait_s += sum(len(part.keys) for part in self._targets) / _KEYS_PER_S
+                wait_s += self._staged_count * _REQUEST_ITEMS / _KEYS_PER_S
             last = {"pairs": [], "held": self._staged_count, **self._load_options}
             result = client.request("load", wait_s=wait_s, **last)["models"]
-        for part in maps:
-            part.counts.update(result[part.model])
+        for part in (*maps, *with_state, *staged):
+            for name, count in result.get(part.model, {}).items():
+                part.counts[name] = part.counts.get(name, 0) + count
         self._outcome = ""
 
-        # Merge models that the file has as updates. Those that the daemon rejects are skipped.
-        for part in custom:
-            assert part.section is not None
+        # A daemon of an earlier release merges custom types by themselves, or rejects them.
+        for part in (part for part in custom if part not in staged):
             fields: Fields = {"model": part.model, "type": part.data_type, "dry_run": self.dry_run}
             try:
-                if part.section.state is None:
+                if part.state is None:
                     raise Refused(f"the file has no updates of data type '{part.data_type:.40}'")
+                if types:
+                    raise Refused(f"this daemon does not know data type '{part.data_type:.40}'")
                 replace = self.mode == "replace"
-                result = client.request("merge", **fields, replace=replace, **part.section.state)
+                result = client.request("merge", **fields, replace=replace, **part.state)
                 part.counts.update(result)
             except (Refused, UsageError, DataError) as error:
                 output.say(f"scuttled: skipped: {part.model}: {error.message}")
@@ -319,52 +356,110 @@ class ImportRun:
             self.settings.check_can_ask(question, yes=self.yes)
             self.settings.confirm(question, yes=self.yes)
 
-    def _finish_map_requests(self, client: Client, part: ModelImport) -> list[Request]:
+    def _finish_map_requests(
+        self, client: Client, part: ModelImport, file: ImportFile
+    ) -> list[Request]:
         """Return the requests that create a map if it is missing, clean it up, and set its TTL."""
         requests: list[Request] = [
             ("load", {"model": part.model, "pairs": [], "delete": keys})
             for keys in in_parts(part.surplus)
         ]
-        if part.section is None or self.dry_run:
-            return requests
-        # A new or replaced model gets the TTL of the file. `default` always exists, and counts as
-        # new while it has neither keys nor a TTL.
-        is_new = part.existing_count is None or (
-            not part.existing_count and not client.request("model_info", model=part.model)["ttl_ms"]
-        )
-        if self.mode == "replace" or is_new:
-            options = {"type": DATA_TYPE, "ttl_ms": part.section.ttl_ms}
+        ttl_ms = part.section.ttl_ms if part.section else None if self.under else file.ttl_ms
+        if ttl_ms is not None and not self.dry_run:
+            options = {"type": DATA_TYPE, "ttl_ms": self._option(client, part, "ttl_ms", ttl_ms)}
             requests.append(("model_create", {"model": part.model, **options}))
         return requests
 
+    def _option(self, client: Client, part: ModelImport, name: str, in_file: int | None) -> int:
+        """Return the value that an option of a model has after the import.
+
+        A new or replaced model gets that of the file. `default` and `events` often exist, and a
+        model counts as new while it has neither keys nor that option.
+        """
+        exists = part.existing_count is not None
+        current: int = client.request("model_info", model=part.model)[name] if exists else 0
+        is_new = not (part.existing_count or current)
+        return in_file if in_file is not None and (is_new or self.mode == "replace") else current
+
     def _restore_requests(self, client: Client, part: ModelImport) -> list[Request]:
-        """Return the requests that restore a model that is not a map; [] if it is left alone."""
-        assert part.section is not None
-        model, data_type, state = part.model, part.data_type, part.section.state
-        is_kept = bool(part.existing_count)
-        if part.existing_count and self.mode == "replace":  # unless it is the same already
-            try:
-                answer = client.request("get", model=model, exact=True)
-                current = state_of(data_type, answer["kind"], answer["value"])
-                is_kept = is_same(data_type, plain_state(data_type, current), state)
-            except DataError:  # too large to be read in one answer
-                is_kept = False
-        if is_kept:
+        """Return the requests that restore a model of a built-in type that is not a map."""
+        from scuttled.cli import model_changes  # slow to import
+
+        section = part.section
+        assert section is not None
+        model, data_type, state = part.model, part.data_type, section.state
+        if part.existing_count and self.mode != "replace":
             part.counts["left"] = part.existing_count
             return []
+        options: Fields = {"model": model, "type": data_type}
+        if data_type in WITH_KEEP:
+            options["keep_ms"] = self._option(client, part, "keep_ms", section.keep_ms)
+        create: list[Request] = [] if self.dry_run else [("model_create", options)]
+        takes_changes = "types" in client.daemon
+        if takes_changes and section.entries is not None:
+            return [*self._replace_requests(client, part, section.entries), *create]
+
+        current = None
+        if part.existing_count:
+            with suppress(DataError):  # too large for a daemon of an earlier release
+                current = model_changes.read_line(client, model, data_type)[0]["state"]
+                current = plain_state(data_type, current)
+                if is_same(data_type, current, state):
+                    part.counts["left"] = part.existing_count
+                    return create
+        if takes_changes and data_type == "counter":
+            rows = model_changes.read_updates(client, model)[0] if part.existing_count else ()
+            return [*_load_requests(part, model_changes.counter_changes(state, rows)), *create]
+        if takes_changes and data_type in ("set", "doc", "sequence"):
+            changes = model_changes.state_changes(data_type, state)
+            return [*self._replace_requests(client, part, changes), *create]
+
+        # The rest is small, and restored by its operations: a value, a log or events that an
+        # earlier release has exported, and all that such a daemon imports.
+        drops = bool(part.existing_count)
+        if data_type == "counter" and current is not None:
+            state, drops = state - current, False
+        calls = list(restore_calls(data_type, state))
+        if data_type == "value" and section.earlier:
+            calls = [("set", [value]) for value in (*section.earlier, state)]
         if self._unsent is not None and data_type == "events":
-            # A daemon of an earlier release does not accept the names of entries.
-            state = [{"name": event["name"], "payload": event["payload"]} for event in state]
-        call_requests = [
-            ("call", {"model": model, "operation": operation, "args": args})
-            for operation, args in restore_calls(data_type, state)
-        ]
-        part.counts.update(count=len(call_requests), deleted=part.existing_count or 0)
+            # The daemon does not accept the names of entries.
+            calls = [(operation, args[:2]) for operation, args in calls]
+        part.counts.update(count=len(calls), deleted=part.existing_count if drops else 0)
         if self.dry_run:
             return []
-        drop_requests = [("model_drop", {"model": model})] if part.existing_count else []
-        create_request = ("model_create", {"model": model, "type": data_type})
-        return [*drop_requests, create_request, *call_requests]
+        return [
+            *([("model_drop", {"model": model})] if drops else []),
+            *create,
+            *(("call", {"model": model, "operation": op, "args": args}) for op, args in calls),
+        ]
+
+    def _replace_requests(
+        self, client: Client, part: ModelImport, changes: list[bytes]
+    ) -> list[Request]:
+        """Return the requests after which the slots of a model are those that `changes` fill."""
+        from scuttled.cli import model_changes  # slow to import
+
+        current = model_changes.read_updates(client, part.model)[0] if part.existing_count else ()
+        is_custom = part.data_type not in WITH_STATE
+        needed = model_changes.replacing(changes, current, is_ordered=is_custom)
+        if not is_custom:
+            part.counts["left"] = len(changes) - sum(change[0] != DELETED for change in needed)
+        return _load_requests(part, needed)
+
+    def _custom_requests(self, client: Client, part: ModelImport) -> list[Request]:
+        """Return the requests that restore a model of a custom type from its updates."""
+        updates = part.state["updates"]
+        if not client.daemon["types"][part.data_type]:  # it has no slots
+            fields = {"model": part.model, "type": part.data_type, "updates": [], "clock": {}}
+            batches = _in_requests(updates, lambda update: len(update[0]))
+            requests = [("merge", {**fields, "updates": batch}) for batch in batches]
+            # The clock comes last, since it covers the updates.
+            return [*requests, ("merge", {**fields, "clock": part.state["clock"]})]
+        if part.existing_count and self.mode != "replace":
+            part.counts["left"] = part.existing_count
+            return []
+        return self._replace_requests(client, part, [change for change, *_ in updates])
 
     def _write_unstaged(self, client: Client, requests: list[Request]) -> dict[str, Counter[str]]:
         """Import into a daemon of an earlier release. Returns the counts of each map."""

@@ -32,6 +32,7 @@ held = (
     | st.tuples(st.just("json"), json_texts | st.sampled_from([b"1.0e5", b'{"a" : 1}', b'"x"']))
 )
 HEADER = {"scuttled_export": 1, "node": "n", "time_ms": 1}
+BEGUN = '{"v":2,"model":"m","type":"set","state":[1],"continues":true}'
 
 
 def rows_of(state, expires_ms=0):
@@ -134,6 +135,17 @@ def test_an_invalid_line_of_a_model_is_rejected():
         '{"model":"m","type":"doc","state":{"r":1}}': f"model of \"type\" 'doc' {without}",
         '{"model":"m","type":"events","state":[{}]}': f"model of \"type\" 'events' {without}",
         '{"model":"m","type":"ufo","updates":1}': 'line 2: invalid "updates" or "clock"',
+        '{"model":"m","type":"log","state":[1],"entries":[]}': 'expected 1 "entries"',
+        '{"model":"m","type":"log","state":[1],"entries":[{"entry":"x"}]}': "invalid entry 'x'",
+        '{"model":"m","type":"log","state":[],"keep_ms":-1}': 'invalid "keep_ms"',
+        '{"model":"m","type":"value","state":1,"earlier":1}': 'invalid "earlier"',
+        '{"model":"m","type":"events","lifetimes":true,"state":[{"name":"e","payload":1,'
+        '"raw":"2"}]}': '"raw" differs from "payload"',
+        BEGUN: "ends within a model",
+        BEGUN + '\n{"key":"k","value":"v"}': "line 3: expected a further line",
+        BEGUN + '\n{"v":2,"model":"n","type":"set","state":[]}': "line 3: expected a further line",
+        BEGUN + '\n{"v":2,"model":"m","type":"set","state":{}}': '"state" does not continue',
+        '{"v":3,"model":"m","type":"set","state":[]}': 'invalid "v" 3',
         '{"model":"m"}': 'invalid "type" None',
         '{"model":"m","type":"map","ttl_ms":3162240000001}': "0 to 3162240000000",
         '{"model":"m","type":"map"}\n{"model":"m","type":"map"}': "line 3: duplicate model m",

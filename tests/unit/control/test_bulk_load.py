@@ -12,7 +12,7 @@ from scuttled.control import bulk_load
 from scuttled.control.bulk_load import EXPIRES_MS_MAX
 from scuttled.errors import DataError, Refused, StorageError, UsageError
 from scuttled.models.map import Map
-from scuttled.replica.change import BYTES, TEXT
+from scuttled.replica.change import BYTES, CLEAR, DELETED, OWN, SIGNED, TEXT, make_change
 from scuttled.units import format_bytes
 
 
@@ -187,6 +187,40 @@ def test_a_bulk_with_a_request_that_fails_writes_nothing(caller, created, operat
         caller.load()
     assert caller.held() == {"default": {}}
     assert caller.node.models.keys() == {"default", "_members"}
+
+
+def field(row, value=b"v"):
+    return make_change(row + b"\0field", TEXT, value)
+
+
+@pytest.mark.parametrize(
+    ("fields", "error", "words"),
+    [
+        ({"changes": [make_change(b"no field", TEXT)]}, DataError, "invalid change for a doc"),
+        ({"changes": ["text"]}, DataError, "invalid change for a doc"),
+        ({"changes": [make_change(CLEAR, OWN)]}, DataError, "drops the model"),
+        ({"changes": [make_change(b"r\0f", TEXT | SIGNED, bytes(96))]}, DataError, "is signed"),
+        ({"delete": ["k"]}, UsageError, "changes for other types"),
+        ({"type": "map", "model": "m", "changes": [field(b"r")]}, UsageError, "for other types"),
+        ({"type": "set"}, Refused, "is loaded as a doc, not a set"),
+        ({"model": "default"}, Refused, "is a map, not a doc"),
+    ],
+)
+def test_a_bulk_with_invalid_changes_writes_nothing(caller, fields, error, words):
+    caller.load(model="d", type="doc", changes=[field(b"good")], more=True)
+    with pytest.raises(error, match=words):
+        caller.load(**{"model": "d", "type": "doc", **fields})
+    assert caller.node.models.keys() == {"default", "_members"}
+
+
+def test_changes_that_replace_a_model_fit_on_a_full_node(caller):
+    caller.load(model="d", type="doc", changes=[field(b"old", b"x" * 90_000)])
+    caller.node.capacity.max_bytes = 100_000
+    new = field(b"new", b"x" * 90_000)
+    with pytest.raises(StorageError):
+        caller.load(model="d", type="doc", changes=[new])
+    caller.load(model="d", type="doc", changes=[make_change(b"old\0field", DELETED), new])
+    assert caller.node.models["d"].rows() == ["new"]
 
 
 def test_a_bulk_that_would_create_too_many_models_writes_nothing(caller, monkeypatch):

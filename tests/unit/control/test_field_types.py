@@ -118,6 +118,7 @@ FIELD_TYPES = {  # by the name of the field, or by operation and field
     **dict.fromkeys("exact if_absent values deleted dry_run snapshot durable".split(), FLAGS),
     **dict.fromkeys("cursor_first save merge synced repair replace compare".split(), FLAGS),
     **dict.fromkeys("keys pairs patterns names args addresses updates delete".split(), ARRAY),
+    "changes": ARRAY,
     "uses": {"one"},
     "for_ms": {"one"},
     "expires_ms": {"null", "array of one"},

@@ -25,6 +25,7 @@ from support.scenes import (
 )
 
 from scuttled.client import protocol as rpc
+from scuttled.client.rows import DATA_TYPES
 from scuttled.control import key_operations, model_operations
 from scuttled.control.bulk_load import STEP_ENTRIES
 from scuttled.control.cluster_operations import find_named, require_one
@@ -50,6 +51,7 @@ def test_hello_agrees_on_the_protocol_and_names_the_node(caller):
     assert caller.ok("hello", protocol=[1, 7], client="test") == {
         "protocol": 1, "node": node_id(1).hex(), "name": "n1", "version": __version__,
         "incarnation": (b"\x01" * 8).hex(), "cluster": "test", "namesakes": [],
+        "types": dict.fromkeys(DATA_TYPES, True),
     }  # fmt: skip
 
 
@@ -233,6 +235,22 @@ def test_all_updates_of_a_model_fit_in_one_answer_or_are_refused(caller, monkeyp
     monkeypatch.setattr(Map, "history", None)  # it takes a second for 200,000 keys
     with too_large:
         caller.ask("updates", model="default")
+
+
+def test_a_dump_has_the_live_keys_of_one_moment_in_bounded_parts(caller, monkeypatch):
+    monkeypatch.setattr(model_operations, "DUMP_STEP_ENTRIES", 2)
+    model = default(caller.node)
+    for key in ("a", "gone", "b", "c"):
+        put(model, key, "v")
+    caller.ok("del", keys=["gone"])
+    expected = [model.change(key) for key in (b"a", b"b", b"c")]
+    stream = caller.ask("dump", model="default")
+    parts = [stream.part(NOW)]
+    put(model, "c", "later")
+    while parts[-1].end is None:
+        parts.append(stream.part(NOW))
+    assert [row.change for part in parts for row in part.rows] == expected
+    assert max(len(part.rows) for part in parts) <= 2
 
 
 @pytest.mark.parametrize("fields", [{}, {"wait": "all"}])

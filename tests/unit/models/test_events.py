@@ -114,6 +114,67 @@ def test_a_listener_skips_imported_events_that_it_has_processed():
         new.emit("a", "1", "no entry")
 
 
+def restore(model, exported):
+    model.drop(model.now_ms())
+    for event in exported:
+        model.emit(event["name"], event["payload"], event["entry"])
+
+
+def test_events_that_their_own_author_restores_are_not_received_again():
+    model = some_events()
+    listener = Listener(model)
+    emit(model, 1, 2)
+    assert payloads(listener) == [b"1", b"2"]
+    cursor = read_cursor(listener.cursor())
+    restore(model, model.to_export())
+    assert payloads(listener) == []
+    assert payloads(Listener(model, heard=cursor)) == []
+    assert payloads(Listener(model)) == [b"1", b"2"], "a new listener has not had them"
+
+
+def test_events_that_two_nodes_restore_are_received_once():
+    old, one, other = some_events(1), some_events(2), some_events(3)
+    emit(old, 1, 2)
+    for model in (one, other):
+        model.author.now_ms = lambda: 2_000_000
+        restore(model, old.to_export())
+    listener = Listener(one)
+    assert payloads(listener) == [b"1", b"2"]
+    cursor = read_cursor(listener.cursor())
+    pull(one, other)
+    assert {slot.source for slot in one.shown()} == {other.author.source}
+    assert payloads(listener) == []
+    assert payloads(Listener(other, heard=cursor)) == []
+
+
+def test_a_small_cursor_resumes_after_each_restored_event_of_many_authors():
+    """All were emitted at the same time."""
+    old, new = some_events(200), some_events(201)
+    for number in range(1, 51):
+        author = some_events(number)
+        emit(author, number)
+        pull(old, author)
+    restore(new, old.to_export())
+    cursor, received = {}, []
+    for _ in range(50):
+        listener = Listener(new, heard=cursor)
+        received.append(int(next(listener.events()).payload))
+        cursor = read_cursor(listener.cursor())
+    assert received == list(range(1, 51))
+    assert len(cursor) == 3
+
+
+def test_restored_events_are_not_hidden_by_later_ones_of_their_author():
+    old, new = some_events(1), some_events(2)
+    emit(old, "restored")
+    new.author.now_ms = lambda: 2_000_000
+    for event in old.to_export():
+        new.emit(event["name"], event["payload"], event["entry"])
+    emit(old, "later")
+    pull(new, old)
+    assert sorted(payloads(Listener(new))) == [b"later", b"restored"]
+
+
 @pytest.mark.parametrize(
     "text",
     [
