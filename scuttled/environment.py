@@ -14,7 +14,6 @@ from collections.abc import Callable, MutableMapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from importlib.util import find_spec
-from pathlib import Path
 from typing import IO, TypeVar
 
 import trio
@@ -22,7 +21,7 @@ import trio
 from scuttled.config.settings import Config
 from scuttled.runtime import systemd, threads
 from scuttled.runtime.children import DEVNULL, PIPE, POLL_S, Child, scuttled_command
-from scuttled.runtime.machine import local_addresses, machine_marks, read_clocks, read_proc
+from scuttled.runtime.machine import local_addresses, read_clocks
 from scuttled.runtime.signals import Signals
 from scuttled.runtime.wakeup import InlineBatch, short_waits, sleep_to_next_period
 from scuttled.transport.keys import make_keyring
@@ -64,7 +63,6 @@ class Environment:
 
     # Functions that need no state. A simulation replaces them by methods.
     now = staticmethod(read_clocks)
-    machine_marks = staticmethod(machine_marks)
     local_addresses = staticmethod(local_addresses)
     has_address = staticmethod(has_address)
     look_up = staticmethod(look_up)
@@ -77,15 +75,6 @@ class Environment:
         """Return seconds since some fixed instant. Unlike the monotonic clock, this one advances
         while the machine sleeps."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-    def boot_id(self) -> str:
-        """Return the id of the machine's current boot.
-
-        If it can't be read, each call returns a different id. After a crash the daemon then assumes
-        that the machine may have lost power, and recovers its own last updates from its peers.
-        """
-        boot = read_proc(Path("/proc/sys/kernel/random/boot_id")).strip()
-        return boot or f"unreadable-{self.rng.randbytes(8).hex()}"
 
     def signals(self) -> AbstractContextManager[Signals]:
         """Handle the daemon's signals while the context is open."""

@@ -121,7 +121,8 @@ class WatchPosition(NamedTuple):
     def covering(self, risen: Times) -> "WatchPosition":
         """Return this position with what the daemon has sent of its clocks.
 
-        After a change to a node that is behind, it sends earlier times than are known already.
+        After a change to a node that is behind, it sends earlier times than are known already. The
+        time 0 removes a source.
         """
         if not risen:
             return self
@@ -129,7 +130,7 @@ class WatchPosition(NamedTuple):
         for model, times in risen.items():
             known = clock.get(model, {})
             later = {s: time for s, time in times.items() if time > known.get(s, -1)}
-            clock[model] = {**known, **later}
+            clock[model] = {s: t for s, t in {**known, **later}.items() if times.get(s) != 0}
         return self._replace(clock=clock)
 
 

@@ -236,18 +236,24 @@ def join(
     wait_ms: Annotated[int, between(0, JOIN_MS_MAX)] = 0,
 ) -> Work:
     """Dial more peers, or join a cluster by an invitation. With `wait_ms`, wait for the links."""
-    _, daemon, now = context
+    node, daemon, now = context
     if addresses is None and not invitation:
         raise UsageError("join needs addresses: [text, ...]")
     # An invitation has its own addresses.
     dialled = [] if invitation else list(dict.fromkeys(addresses or ()))
+    known = {*node.members.known}
+    notes = node.merge_notes()
     result = yield from daemon.join(dialled, save, invitation, merge)
+    if notes and (merge or len(known) == 1):
+        result["notes"] = notes
     if not wait_ms:
         return Answer(result)
     expected = dialled or [*result["added"], *result["known"]]
     deadline_s = now.mono_s + wait_ms / 1000
     while not daemon.is_join_decided(expected) and now.mono_s < deadline_s:
         now = yield deadline_s
+    if notes and node.links.keys() - known:
+        result["notes"] = notes
     return Answer({**result, "peers": daemon.join_rows(expected)})
 
 

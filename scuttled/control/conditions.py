@@ -28,6 +28,7 @@ from scuttled.protocol.link import Link
 from scuttled.protocol.messages import Times
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.update import Instant
+from scuttled.replica.version_vector import Clock
 from scuttled.units import counted, format_duration, format_names
 
 Condition = Callable[[Instant], Iterator[str]]
@@ -88,7 +89,7 @@ class Synced:
             self.node.replicate_now(model)
 
     def __call__(self, now: Instant) -> Iterator[str]:
-        # The source changes after a RESET, and when future timestamps are taken back.
+        # The source changes when future timestamps are taken back.
         if self._source != self.node.author.source:
             self._retarget()
         if reason := self.node.time.future:
@@ -121,7 +122,7 @@ class Synced:
     def _lacks(self, model: str, times: Times | None) -> bool:
         """True if the clock `times` of a member does not cover what this node has of `model`."""
         target = self._target_clocks.get(model, [])
-        return times is None or any(times.get(source, 0) < time for source, time in target)
+        return times is None or not Clock(times, self.node.models[model].folds).covers_all(target)
 
 
 def _unlinked_name(member: Member) -> str:

@@ -13,6 +13,7 @@ from scuttled.membership.queries import Inquiry
 from scuttled.node.node import Node
 from scuttled.replica.signatures import id_of_key
 from scuttled.replica.update import Instant, NodeId
+from scuttled.replica.version_vector import Clock
 from scuttled.units import format_duration, format_names
 from scuttled.version import __version__
 
@@ -45,7 +46,7 @@ class Survey:
             return None
         models = self.node.models
         return {
-            name: sum(1 for _ in models[name].log.missing((times or {}).items()))
+            name: sum(1 for _ in models[name].log.missing(Clock(times, models[name].folds)))
             for name, times in answer.clocks.items()
             if name in models
         }

@@ -256,7 +256,7 @@ def updates(context: Context, *, model: str) -> Answer:
             f"the updates of model {model} are too large to get at once (at most "
             f"{UPDATES_BYTES_MAX:,} bytes)"
         )
-    clock = {source_text(source): time for source, time in target.clock.items()}
+    clock = {source_text(source): time for source, time in target.clock.unfolded().items()}
     return Answer({"type": target.data_type, "updates": rows, "clock": clock})
 
 

@@ -9,11 +9,11 @@ Each row has a cursor, from which another watch can go on:
 
     9f3ac21b44d0e713.1.3610a686:default=12,tags~=7        name of the logs, and position by model
 
-Positions are valid on the node that assigned them, for as long as its source is. Whatever makes a
-node give up its source (I5) invalidates its positions, too. Where they are invalid, a watch resumes
-from the clock that a `durable` watch sends with its rows. The watcher has received all that this
-clock covers, so only the rest is sent. `~` marks a model in which the watch is still skipping what
-the clock covers.
+Positions are valid on the node that assigned them, as far as its later lives have found the same
+logs (node/lives). Where they are invalid, a watch resumes from the clock that a `durable` watch
+sends with its rows. The watcher has received all that this clock covers, so only the rest is sent.
+`~` marks a model in which the watch is still skipping what the clock covers. The time 0 removes a
+source from the watcher's clock, once a fold stands for it.
 
 A model's clock is truthful (I3): when it covers an update, that is in the state, or outranked
 there. So a watch that has read a log up to its end at some moment has shown all that the clock of
@@ -206,6 +206,7 @@ class ResumeClock:
         """Take the clock of a cursor. Raises UsageError."""
         self.expired_ms = times.get(EXPIRED, 0)  # the watcher has received all expiries until then
         self.times: dict[Source, int] = {}
+        self._clock = Clock()  # the same, with the folds of the model
         for text, time in times.items():
             source = parse_source(text)
             if source is not None:
@@ -221,11 +222,12 @@ class ResumeClock:
         """True while this node lacks updates that the cursor's clock covers."""
         if self.end is None and model.clock.covers_all(self.times.items()):
             self.end = model.log.end
+            self._clock = Clock(self.times, model.folds)
         return self.end is None
 
     def covers(self, timestamp: int, source: Source) -> bool:
         """True if the watcher has received this update, or a later value."""
-        return timestamp <= self.times.get(source, 0)
+        return self._clock.covers(source, timestamp)
 
 
 class LogReader:
@@ -244,6 +246,8 @@ class LogReader:
         # The clock that was last sent to the watcher, its revision, and the expiries beside it.
         self._clock: Clock | None = None
         self._revision = 0
+        # The sources in the watcher's clock, with their times.
+        self.listed: dict[str, int] = {}
         self._expired_ms = resume_clock.expired_ms if resume_clock is not None else 0
 
     def check_deletions(self, model: Scuttlebutt) -> None:
@@ -251,7 +255,7 @@ class LogReader:
         forgotten = model.log.forgotten
         resume_clock = self.resume_clock
         if resume_clock is not None and not resume_clock.is_checked:
-            # Only now, since a RESET may have changed the floor before.
+            # Only now, since a join may have changed the floor before.
             resume_clock.is_checked = True
             if not all(resume_clock.covers(time, source) for source, time in model.floor.items()):
                 raise Gap(f"model {model.name} has forgotten deletions since")
@@ -277,6 +281,14 @@ class LogReader:
         # The first time and after a RESET, everything is new.
         since = self._revision if clock is self._clock else 0
         risen = {source_text(source): time for source, time in clock.since(since)}
+        self.listed |= risen
+        if clock.folded_at > since:
+            unfolded = dict(clock.items())
+            for text, time in list(self.listed.items()):
+                source = parse_source(text)
+                if source is not None and source not in unfolded and clock.covers(source, time):
+                    risen[text] = 0
+                    del self.listed[text]
         self._clock = clock
         self._revision = clock.revision
         if self.position >= model.log.end and model.expired_ms != self._expired_ms:
@@ -379,7 +391,11 @@ class Watch(Stream):
                 continue
             position = cursor.positions.get(name, 0)
             model = models.get(name)
-            is_same_log = cursor.log == self._log
+            owner, _, _ = cursor.log.rpartition(".")
+            is_same_log = cursor.log == self._log or (
+                self._log.endswith(cursor.log.removeprefix(owner))  # the same cluster
+                and self.node.durability.lives.is_valid(owner, name, position)
+            )
             if name not in cursor.positions or (not position and name not in clocks):
                 readers[name] = LogReader()  # the watcher has received nothing of this model
             elif is_same_log and name not in cursor.with_clock:
@@ -397,6 +413,7 @@ class Watch(Stream):
                 if is_same_node and model is not None and position <= model.log.forgotten:
                     raise Gap(f"model {name} has forgotten deletions since")
                 readers[name] = LogReader(position if is_same_log else 0, ResumeClock(clocks[name]))
+            readers[name].listed = dict(clocks.get(name, {}))
         self._readers = readers
 
     def _start_over(self, reason: str) -> ChangeRow:

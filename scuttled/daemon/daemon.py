@@ -186,6 +186,8 @@ class Daemon:
                 if self._invitation:
                     try:
                         parts.peering.accept(self._invitation)
+                        if parts.node.alone and (notes := parts.node.merge_notes()):
+                            logger.info("%s", "; ".join(notes))
                     except Refused as error:  # the node is in another cluster, and stays there
                         logger.warning("not joined: %s (hint: %s)", error.message, error.hint)
                 self._print_summary(parts)

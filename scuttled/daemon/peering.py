@@ -188,7 +188,8 @@ class Peering:
         if others:
             raise Refused(
                 f"{self._name} is already in a cluster with {format_names(others)}: the invitation "
-                "would merge both clusters for good, and the later write of each key would win",
+                "would merge both clusters for good, and the later write of each key would win; a "
+                "model that either one has dropped would lose its older keys in both",
                 hint="to merge them: scuttled join --merge LINE; to move only this machine, start "
                 "it with a new state directory (--data)",
             )

@@ -36,9 +36,9 @@ from scuttled.gossip.targets import PEERS_MAX
 from scuttled.membership.membership import NodeSettings
 from scuttled.membership.notices import ProblemLog
 from scuttled.models.registry import add_type
+from scuttled.node.lives import PastLives
 from scuttled.node.node import Node
 from scuttled.npm.server import CONNECTIONS_MAX, NpmServer
-from scuttled.replica.rejoin import Rejoin
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import Instant
 from scuttled.runtime import systemd
@@ -112,6 +112,11 @@ class Parts:
                     f"data type {text} can't be signed: it is not a subclass of Slots"
                 )
         check_names(self._loaded)
+        if config.rejoin == "none":
+            logger.warning(
+                "cluster.rejoin has no effect: a node that was away keeps its data (hint: to "
+                "discard it, start with an empty state directory)"
+            )
         if config.http:
             read_rules(config, self._environment)
         self._log_pki_warnings(self._environment.read_pki(config))
@@ -328,6 +333,7 @@ class Parts:
 
         load_start, steady_s = environment.now(), environment.steady_s()
         self._signals.check()
+        node.durability.lives = PastLives(storage.lives if storage else "")
         node.begin(storage.load(on_progress) if storage else (), load_start.wall_ms)
         node.check_clock(load_start, steady_s)  # from now on, it notices if the clock is set
         self._signals.check()
@@ -374,8 +380,8 @@ class Parts:
                 node.change_id(node_id, now.wall_ms)
             node.maintain(now)
             self.gossip.link_log.notices(node.notices)
-            # Free replaced states in slices, so that other tasks can run in between.
-            while node.replaced.free_some():
+            # Join and free whole states in steps, so that other tasks can run in between.
+            while node.replaced.step():
                 await trio.lowlevel.checkpoint()
             due_in_s = node.maintain_in_s()
             with trio.move_on_at(min(trio.current_time() + due_in_s, next_period())):
@@ -439,7 +445,6 @@ def _reloadable_settings(config: Config) -> dict[str, Any]:
     return {
         "max_skew_ms": round(config.max_clock_skew_s * 1000),
         "forget_after_ms": round(config.forget_after_s * 1000),
-        "rejoin": Rejoin(config.rejoin),
         "collect_age_ms": round(config.keep_deleted_s * 1000),
         "max_bytes": config.max_size,
     }

@@ -1,7 +1,6 @@
 """State of one daemon on disk: storage, identity and key, from opening to the last write.
 
-The state directory is locked while it is open. A damaged database is set aside. The node then
-starts a new life, since it may have forgotten what it wrote (I5).
+The state directory is locked while it is open. A damaged database is set aside.
 """
 
 import logging
@@ -14,12 +13,12 @@ from scuttled.config.settings import Config
 from scuttled.environment import Environment
 from scuttled.errors import StorageError
 from scuttled.node.node import Node
-from scuttled.replica.hlc import Author
+from scuttled.replica.hlc import Author, random_life
 from scuttled.replica.signatures import Keyring, Verifier, id_of_key
 from scuttled.replica.update import NodeId, make_source
 from scuttled.storage.errors import Locked
 from scuttled.storage.flusher import Flusher, SmallFiles
-from scuttled.storage.storage import Damaged, Identity, Storage, another_life
+from scuttled.storage.storage import Damaged, Identity, Storage
 from scuttled.transport import keys
 from scuttled.transport.tls import Credentials
 from scuttled.trust.invitations import Invitations
@@ -49,6 +48,7 @@ class State:
         self.flusher: Flusher | None = None  # None before `attach`
         # The id that this state directory had before, if it has changed.
         self._previous_id: NodeId | None = None
+        self._is_new_key = False  # True if this start has created the key
         if self._directory is None:
             node_id = self._load_key()
             self.identity = Identity(node_id or NodeId(environment.rng.randbytes(8)), 1)
@@ -63,11 +63,10 @@ class State:
         try:
             node_id = self._load_key()
             begun = storage.begin(
-                self._environment.boot_id(),
                 self._environment.rng.getrandbits,
                 node_id,
                 signs=self._signs,
-                marks=self._environment.machine_marks(),
+                is_new_key=self._is_new_key,
             )
         except BaseException:
             with suppress(StorageError):  # the first error is the one to report
@@ -76,7 +75,7 @@ class State:
         for message in begun.warnings:
             logger.warning("%s", message)
         if storage.damage:
-            _log_damage(storage, begun.identity)
+            _log_damage(storage)
         self._previous_id = begun.previous_id
         return begun.identity
 
@@ -91,6 +90,7 @@ class State:
         seed = keys.read_key(self._directory) if self._directory else None
         if seed is None:  # the first start
             seed = self._create_seed()
+            self._is_new_key = True
         self.keyring = environment.make_keyring(seed)
         self.credentials = environment.make_credentials(seed, self._pki)
         return id_of_key(self.keyring.key)
@@ -111,6 +111,7 @@ class State:
         )
         if identity.before:
             author.before = make_source(identity.node_id, identity.before)
+        author.next_life = partial(random_life, environment.rng.getrandbits)
         keyring = self.keyring
 
         def another_id() -> tuple[NodeId, Callable[[], None]]:
@@ -152,13 +153,11 @@ class State:
     # --- data ---
 
     def replace_database(self, damage: Damaged) -> None:
-        """Set the damaged database aside and start a new life of this node. Raises StorageError."""
+        """Set the damaged database aside, and start with an empty one. Raises StorageError."""
         assert self.storage is not None
         now_ms = self._environment.now().wall_ms
-        life = another_life(self.identity.life, self._environment.rng.getrandbits)
-        self.identity = Identity(self.identity.node_id, life, self.identity.last)
         self.storage.replace_database(damage, now_ms, self.identity)
-        _log_damage(self.storage, self.identity)
+        _log_damage(self.storage)
 
     def attach(self, node: Node) -> None:
         """Save all data of `node` from now on."""
@@ -166,6 +165,7 @@ class State:
         if self._previous_id is not None:
             node.members.forget(self._previous_id, self._environment.now().wall_ms)
         if self.storage is not None:
+            self.storage.note_life(node.author.life, node.durability.lives.text)
             self.flusher = Flusher(node, self.storage, self._environment)
 
     def close(self) -> None:
@@ -188,9 +188,5 @@ class State:
             self.storage.close(last_timestamp)
 
 
-def _log_damage(storage: Storage, identity: Identity) -> None:
-    logger.error(
-        "%s; this node starts again as life %d and fetches its state from peers",
-        storage.damage,
-        identity.life,
-    )
+def _log_damage(storage: Storage) -> None:
+    logger.error("%s; this node fetches its state from peers", storage.damage)

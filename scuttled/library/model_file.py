@@ -1,10 +1,10 @@
 """Models in files: `save` writes one, and `load` merges it completely or not at all.
 
-    file:  CLOCK | DELTA ... | DELTA with the commit, and the checksum in place of its cursor
+    file:  CLOCK | FOLD ... | DELTA ... | DELTA with the commit, and the checksum as its cursor
 
 These are the frames that a peer without any data would receive. The checksum covers all bytes of
 the file, with its own field as 0. Files of versions without a checksum have 0 there. So old and new
-versions can read each other's files.
+versions can read each other's files, unless the model has folds.
 """
 
 import os
@@ -18,7 +18,7 @@ from typing import IO
 from scuttled.errors import DataError, RemoteProtocolError, TooManySources, UsageError
 from scuttled.length_prefixed import HEADER_BYTES, FrameReader
 from scuttled.protocol import codec
-from scuttled.protocol.messages import ClockMessage, Delta
+from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage
 from scuttled.replica.default_author import wall_ms
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import Scuttlebutt
@@ -46,6 +46,7 @@ def dump(model: Scuttlebutt) -> bytes:
     clock = model.clock.copy_times()
     floor = model.floor.copy_times()
     frames = [codec.encode(ClockMessage(model.name, model.data_type, clock, floor, round=1))]
+    frames += [codec.encode(FoldMessage(model.name, [fold.packed])) for fold in model.folds.known]
     runs: dict[Source, list[bytes]] = {}
     size = 0
     for update in model.history(Clock()):
@@ -124,6 +125,8 @@ def load(
             "load it into an empty one"
         )
     model.observed.check_guards()
+    for fold in scratch.folds.known:
+        model.learn(fold.packed)
     if len(model.clock):
         # Versions without this limit may have written a file with too many sources. It can still be
         # loaded into an empty model, although that cannot be exchanged with peers.
@@ -132,9 +135,11 @@ def load(
         except TooManySources as error:
             message = f"can't merge the saved model: {error.message}: load it into an empty one"
             raise DataError(message) from None
-    model.floor.merge(scratch.floor.items())
     old_end = model.log.end
-    runs = [(update.source, [update.record]) for update in scratch.history(Clock())]
+    # What the model covers and does not hold was deleted, perhaps so long ago that it is forgotten.
+    known = model.clock if len(model.floor) else Clock()
+    runs = [(update.source, [update.record]) for update in scratch.history(known)]
+    model.floor.merge(scratch.floor.items())
     model.receive(runs, limit)
     model.clock.merge(scratch.clock.items())
     model.commit(())
@@ -154,6 +159,9 @@ def _read_into(model: Scuttlebutt, file: IO[bytes], limit: Stamp) -> None:
             if message.data_type != model.data_type:
                 raise DataError(f"the file contains a {message.data_type}, not a {model.data_type}")
             model.floor.merge(message.floor.items())
+        elif number and isinstance(message, FoldMessage):
+            for packed in message.lists:
+                model.learn(packed)
         elif number == 0 or not isinstance(message, Delta):
             raise RemoteProtocolError(f"unexpected message {type(message).__name__}")
         else:

@@ -31,12 +31,11 @@ from scuttled.models.registry import check_name
 from scuttled.node.clock_repair import RESTAMP_MARGIN_MS, take_back
 from scuttled.node.timekeeping import CATCH_UP_MS
 from scuttled.replica.default_author import new_author, same_author, wall_ms
-from scuttled.replica.hlc import Author
+from scuttled.replica.hlc import Author, random_life
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.update import TICKS_PER_MS, TIMESTAMP_MAX
 from scuttled.storage.directory import FILE as DATABASE
 from scuttled.storage.directory import Directory, Identity
-from scuttled.storage.storage import another_life
 from scuttled.units import format_duration
 from scuttled.whole_file import read_text
 
@@ -99,7 +98,7 @@ class StateDirectory:
         """Return the author to write as: the known identity, with a new life if needed."""
         if identity is None:
             return author or new_author()
-        life = another_life(identity.life, secrets.randbits) if self.renewed else identity.life
+        life = random_life(secrets.randbits) if self.renewed else identity.life
         if author is None:
             author = same_author(identity.node_id, life)
         elif author.node_id == identity.node_id:
@@ -208,7 +207,7 @@ class StateDirectory:
         try:
             self.save()
             last = self.author.hlc.last
-            self.author.begin_life(another_life(self.author.life, secrets.randbits))
+            self.author.begin_life(random_life(secrets.randbits))
             self._directory.unmark()
             last_run = _LastRun(self._directory.places(), last, self._digests)
             text = json.dumps({"v": 1, **last_run._asdict()}, sort_keys=True)

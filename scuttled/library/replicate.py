@@ -6,6 +6,7 @@ members or other links. `_StreamLink` moves the data of the link until it or the
 """
 
 import json
+import logging
 import math
 import secrets
 import threading
@@ -24,16 +25,19 @@ from scuttled.protocol.codec import HELLO_BYTES_MAX, LABEL_MAX, META_MAX
 from scuttled.protocol.handshake import DONE, RECEIVE_ONLY, SEND_ONLY, Refusal
 from scuttled.protocol.host import End, Host
 from scuttled.protocol.link import Link
-from scuttled.protocol.messages import PROTOCOL, Code, Delta, Hello
-from scuttled.replica.rejoin import Rejoin, Rejoined, rejoin
+from scuttled.protocol.messages import JOINS, PROTOCOL, Code, Delta, Hello
+from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.slots import Slots
-from scuttled.replica.update import Instant, NodeId, Source
+from scuttled.replica.update import Instant, NodeId
+from scuttled.replica.version_vector import Clock
 from scuttled.runtime.error_text import only_error
 from scuttled.runtime.machine import read_clocks
 from scuttled.runtime.wakeup import Wakeup
 from scuttled.transport.stream_io import LinkTimer, keep_sending
 from scuttled.version import __version__
+
+logger = logging.getLogger(__name__)
 
 CLUSTER = "default"
 RECEIVE_BYTES = 64 << 10
@@ -164,11 +168,9 @@ def _hello(
         raise UsageError(f"meta is not JSON-serializable: {error}") from None
     if (size := len(meta_json.encode())) > META_MAX:
         raise UsageError(f"meta is too large: {size} bytes (allowed: at most {META_MAX})")
-    features: tuple[str, ...] = (DONE,)
-    if send_only:
-        features = (SEND_ONLY, DONE)
-    elif receive_only:
-        features = (RECEIVE_ONLY, DONE)
+    features: tuple[str, ...] = (DONE, JOINS)
+    if send_only or receive_only:
+        features = (SEND_ONLY if send_only else RECEIVE_ONLY, *features)
     now = read_clocks()
     hello = Hello(
         *PROTOCOL, cluster, author.node_id, secrets.token_bytes(8), name or author.node_id.hex(),
@@ -420,11 +422,10 @@ class _ModelHost(Host[Link]):
             )
         return model
 
-    def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
+    def peer_clock(self, link: Link, model: Scuttlebutt, clock: Clock, now: Instant) -> None:
         author = model.author
-        if times.get(author.source, 0) > model.clock[author.source]:
-            # The peer knows updates that this author has lost (I5).
-            author.begin_life(author.life + 1)
+        if clock[author.source] > model.clock[author.source]:
+            author.renew()  # the peer knows updates that this author has lost (I5)
 
     def delta_merged(
         self, link: Link, model: Scuttlebutt, delta: Delta, received: Received
@@ -435,13 +436,17 @@ class _ModelHost(Host[Link]):
     def note_duplicate_id(self, node_id: NodeId, message: str) -> None:
         pass  # the link is closed, with the reason
 
-    def cluster_size(self, model: Scuttlebutt) -> int:
-        return 1
+    def folds_learned(self, model: Scuttlebutt) -> None:
+        model.observed.notify()
 
-    def reset(self, link: Link, model: Scuttlebutt, whole: Scuttlebutt, now: Instant) -> None:
-        assert isinstance(model, Slots)
-        assert isinstance(whole, Slots)
-        rejoin(model, whole, model.author, Rejoin.OWN, Rejoined(model.name, "a peer", now.wall_ms))
+    def rejoin(self, link: Link, model: Scuttlebutt, theirs: Scuttlebutt, now: Instant) -> None:
+        assert isinstance(model, Slots) and isinstance(theirs, Slots) and link.peer  # noqa: PT018
+        report = Rejoined(model.name, link.peer.name, now.wall_ms)
+        try:
+            for _ in join(model, theirs, report):
+                pass
+        finally:  # a callback may raise at its end
+            logger.log(logging.WARNING if report.issued else logging.INFO, "%s", report.summary)
 
 
 class _StreamLost(Exception):

@@ -1,4 +1,4 @@
-"""Clean-up: when tombstones may go, and when sources that write no more leave the clocks.
+"""Clean-up: when tombstones may go, and when inactive sources leave the clocks.
 
 *Tombstones.* A deletion must be remembered while a node that missed it could bring the value back.
 A tombstone is collected when it is covered, at that instant, by
@@ -9,8 +9,8 @@ A tombstone is collected when it is covered, at that instant, by
 * what each linked peer has confirmed on its link, because an older update may still be on its way
   there although its sender covers the cut.
 
-Collecting raises the model's floor: a node that returns below it must take over the whole state
-(RESET).
+Collecting raises the model's floor: a node that returns below it must join a whole state with its
+own (replica/rejoin).
 
 *Cuts.* A node with tombstones that are old enough asks all members, by a query, whether their
 clocks on disk cover them, and publishes the result in one row once all do. That costs each node a
@@ -18,22 +18,14 @@ few messages, and nothing while nothing is deleted. The row names the *roster* t
 members and their lives, by a hash. A node with another roster ignores the row and sends its own
 query. (Otherwise a member that the asker did not know could bring back what was deleted.)
 
-*Folds.* Each life of a node, and each node that ever wrote, is a source in the clock. Most of them
-write no more, and one day nothing they wrote is left. Such an entry only says that no update of
-that source is missing. Once that is true on all members, the entry can be removed, so clocks need
-not grow with restarts:
+*Folds.* Each life of a node, and each program that ever wrote, is a source in the clock. A fold
+replaces the inactive ones by one name (replica/folds). Any node could do that at any time. So that
+not all do, it is left to the running member with the smallest id, unless the clock grows much
+longer. While a member runs an earlier release, nodes wait even longer, since `verify` and `wait` on
+that member misread short clocks.
 
-1. A node that finds many such sources includes their times in the query for a cut. Once all members
-   have them on disk, it writes a *fold* to `_members`: the sources and their times. And it gives
-   the model's clock an entry for a source of a special kind, FOLDS, with the time of that fold.
-2. That entry spreads by commits, as all entries do. A node that has it covers all that the sender's
-   clock covered, and so everything that was folded (I3).
-3. When all members have the entry, which another cut shows, each node raises its floor to it, and
-   drops what was folded from clock and floor.
-
-A node without the entry is below the floor from then on and rejoins by a RESET: a member that was
-forgotten, a program that was away. Dropping an entry of a clock claims less, which is always true.
-If a peer that is behind brings it back, it is dropped again.
+A floor takes the name of a fold in place of its entries once all members have it, which a cut
+shows. It claims more then, so a member that lacked some of the fold would have to rejoin.
 """
 
 from collections import defaultdict
@@ -42,13 +34,16 @@ from dataclasses import dataclass, field
 from functools import cache
 from math import inf
 
-from scuttled.membership.membership import CUT, FOLD, Cut, Fold, Member, Membership
+from scuttled.membership.membership import Cut, Member, Membership
 from scuttled.membership.queries import Inquiry, Queries
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import Times
+from scuttled.replica.folds import FOLD_SOURCES_MAX, FOLDED_MAX
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.slots import TOMBSTONES_PER_CALL_MAX, IsStable, Slots, died_ms
-from scuttled.replica.update import Instant, NodeId, Source
+from scuttled.replica.sources import SOURCES_MANY
+from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, Source
+from scuttled.replica.version_vector import Clock
 
 SPREAD_S = 1.0  # nodes start their queries at different moments within this time
 CUT_TIMES_MAX = 1000  # sources of tombstones in one cut; the others follow in the next
@@ -57,8 +52,8 @@ CUTS_PER_AGE = 10
 # Pause after an examination of tombstones, or of a long clock, that found nothing to do. A new cut
 # ends the pause for tombstones.
 RECHECK_S = 60.0
-FOLDS = Source(bytes(12))  # no node has this id
-FOLD_MAX = 1000  # sources in one fold; the others follow in the next
+ANY_NODE_FOLDS = 8  # any node folds at this multiple of `fold_at`
+MIXED_FOLD_AT = SOURCES_MANY // 2  # the number of inactive sources, with earlier releases
 
 
 @dataclass(slots=True)
@@ -72,9 +67,9 @@ class Progress:
     examine_s: float = -inf
     # Times that a new cut has to cover, so that more tombstones can be collected.
     wanted: Times = field(default_factory=dict)
-    # The sources to fold next, and when to search for them again.
-    dead: Times = field(default_factory=dict)
+    # When to search for inactive sources again, unless the clock has another length before.
     search_s: float = -inf
+    searched_length: int = 0
     # Times that all members should have on disk, for the next cut. Empty if none is needed.
     asked: Times = field(default_factory=dict)
     ask_s: float = -inf  # when to ask the members
@@ -108,8 +103,8 @@ class Cleanup:
         return self._has_more or any(progress.asked for progress in self._progress.values())
 
     def maintain(
-        self, models: Iterable[Slots], links: Iterable[Link], now: Instant, *, alone: bool
-    ) -> Iterator[Slots]:
+        self, models: Iterable[Scuttlebutt], links: Iterable[Link], now: Instant, *, alone: bool
+    ) -> Iterator[Scuttlebutt]:
         """Remove what all members know from the models, and query members about the rest.
 
         Yields each model that has changed. A node that was always `alone` does not raise the floor.
@@ -118,7 +113,11 @@ class Cleanup:
         self._has_more = False
         # The models that were examined last come last, since the budget may not reach all.
         for model in sorted(models, key=lambda model: self._progress[model.name].examine_s):
-            if self._maintain_model(model, self._progress[model.name], links, now, alone=alone):
+            progress = self._progress[model.name]
+            changed = self._fold(model, progress, now)
+            if isinstance(model, Slots) and not model.is_system:
+                changed |= self._maintain_model(model, progress, links, now, alone=alone)
+            if changed:
                 yield model
 
     def _maintain_model(
@@ -127,15 +126,11 @@ class Cleanup:
         """Do the next steps of the clean-up of one model. Returns whether it has changed."""
         members = self._members
         name = model.name
-        fold = members.folds.get(name)
         has_old = self._has_old_tombstones(model, now)
-        dead = self._dead_sources(model, progress, fold, now)
-        if not (has_old or dead or fold):
+        folds = self._folds_for_floor(model)
+        if not (has_old or folds):
             progress.end_query()
             return False  # the common case
-        if dead and alone:  # no other node can be below our floor
-            progress.search_s = -inf
-            return model.fold(dead)
 
         roster = members.roster(now.wall_ms)
         count = members.count(now.wall_ms)
@@ -145,7 +140,7 @@ class Cleanup:
         others_have = agreed if count > 1 else None
 
         # Discard the result of the last examination if the cut or the roster has changed, or if a
-        # RESET has lowered our clock.
+        # clock repair has lowered our clock.
         is_still_covered = model.durable_clock.covers_all(progress.wanted.items())
         if progress.basis != (cut, roster) or not is_still_covered:
             progress.basis = (cut, roster)
@@ -154,42 +149,21 @@ class Cleanup:
         if not has_old:
             progress.wanted = {}
 
-        # Collect the tombstones, and apply the fold, that all members are known to have.
+        # Collect the tombstones, and give the floor the folds, that all members are known to have.
         changed = False
         is_stable = self.stability(model, links, others_have)
         if is_stable is not None:
-            floor_revision = model.floor.revision
             if has_old and now.mono_s >= progress.examine_s and self._budget > 0:
                 self._budget -= model.tombstones
                 changed = model.collect(is_stable, self._cutoff_ms(now), alone=alone) > 0
                 self._has_more |= changed
                 self._examine_remaining(model, progress, others_have, now, at_once=changed)
-            if fold is not None:
-                changed |= fold_if_stable(model, fold, is_stable)
-            if model.floor.revision > floor_revision:
-                # This many members are not below the new floor (see `Node.cluster_size`).
-                model.sharers = count
+            changed |= model.floor.merge([fold for fold in folds.items() if is_stable(*fold)])
 
-        # Ask for a cut that covers the remaining tombstones, the dead sources and the last fold.
-        confirmed: Times | None = dead
+        # Ask for a cut that covers the remaining tombstones and folds.
         if count > 1:
-            wanted = progress.wanted | dead
-            if fold is not None and not _is_applied(model, fold):
-                if agreed.get(FOLDS, 0) < fold.time <= model.durable_clock[FOLDS]:
-                    wanted[FOLDS] = fold.time
-            confirmed = self._advance_cut(model, progress, wanted, now)
-
-        # Publish a new fold once all members have the dead sources on disk.
-        if dead and confirmed and all(confirmed.get(source, 0) >= dead[source] for source in dead):
-            progress.search_s = -inf
-            time = members.author.hlc.next(now.wall_ms)
-            model.clock.rise(FOLDS, time)
-            # Some members may not have applied the previous fold yet. Repeat as much of it as fits.
-            previous = fold.times.items() if fold is not None else ()
-            times = [(source, last) for source, last in previous if source not in dead]
-            times = [*times, *dead.items()][-FOLD_MAX:]
-            members.publish(FOLD + name, Fold(time, dict(times)), now.wall_ms)
-            changed = True
+            missing = {s: time for s, time in folds.items() if agreed.get(s, 0) < time}
+            self._advance_cut(model, progress, progress.wanted | missing, now)
         return changed
 
     def stability(
@@ -200,7 +174,7 @@ class Cleanup:
         Returns None while the session with a linked peer is not open. `agreed` is what all members
         have on disk, or None if there are no others. The function is valid only at this moment.
         """
-        clocks = [] if agreed is None else [agreed]
+        clocks = [] if agreed is None else [Clock(agreed, model.folds)]
         for link in links:
             # A peer that accepts no updates would never confirm one.
             if link.sends and model.name not in link.exchange.stopped:
@@ -212,24 +186,21 @@ class Cleanup:
 
         @cache
         def limit(source: Source) -> int:
-            return min([durable[source], *(clock.get(source, 0) for clock in clocks)])
+            return min([durable[source], *(clock[source] for clock in clocks)])
 
         return lambda source, time: time <= limit(source)
 
-    def _advance_cut(
-        self, model: Slots, progress: Progress, wanted: Times, now: Instant
-    ) -> Times | None:
+    def _advance_cut(self, model: Slots, progress: Progress, wanted: Times, now: Instant) -> None:
         """Ask the members whether they have `wanted` on disk, and publish a cut once all do.
 
-        Returns the times of that cut, or None until then. This node's own clock on disk has to
-        cover `wanted`.
+        This node's own clock on disk has to cover `wanted`.
         """
         members = self._members
         if not wanted:
             progress.end_query()
-            return None
+            return
         if not progress.asked or not model.durable_clock.covers_all(progress.asked.items()):
-            # In the second case, a RESET has lowered our clock. Possibly no member has these times
+            # In the second case, a repair has lowered our clock. Possibly no member has these times
             # any more.
             progress.end_query()
             progress.asked = wanted
@@ -239,12 +210,12 @@ class Cleanup:
         progress.missing = [node_id for node_id in others if members.is_down(node_id)]
         if progress.missing:
             # Nothing can be found out until they are back or forgotten.
-            return None
+            return
         if progress.inquiry is None:
             if now.mono_s < progress.ask_s:
-                return None
+                return
             if self._queries.is_already_asked(model.name, wanted, now):
-                return None
+                return
             progress.asked = wanted
             progress.inquiry = Inquiry(self._queries, cut={model.name: wanted})
 
@@ -256,14 +227,13 @@ class Cleanup:
                 del answers[node_id]
         progress.missing = progress.inquiry.advance(now, others)
         if progress.missing:
-            return None
+            return
 
         times = progress.asked
         progress.end_query()
         progress.ask_s = now.mono_s + members.settings.collect_age_ms / 1000 / CUTS_PER_AGE
         cut = Cut(members.roster(now.wall_ms), 1 + len(others), times)
-        members.publish(CUT + model.name, cut, now.wall_ms)
-        return times
+        members.publish_cut(model.name, cut, now.wall_ms)
 
     # --- tombstones ---
 
@@ -319,54 +289,35 @@ class Cleanup:
 
     # --- long clocks ---
 
-    def _dead_sources(
-        self, model: Slots, progress: Progress, fold: Fold | None, now: Instant
-    ) -> Times:
-        """Return the sources to fold next, with their times; {} if the clock is short.
-
-        They write no more, and the model holds no update of them. There is one fold at a time.
-        """
-        fold_at = self._members.settings.fold_at
-        if len(model.clock) <= fold_at or not _is_applied(model, fold):
-            progress.search_s = -inf
-            return {}
-        if now.mono_s >= progress.search_s:
-            has_ended = self._members.has_ended
-            saved = model.durable_clock.items()
-            dead = {s: time for s, time in saved if s != FOLDS and has_ended(s, time, now.wall_ms)}
-            held = model.log.sources() if dead else set()
-            foldable = [(source, time) for source, time in dead.items() if source not in held]
-            is_enough = len(foldable) >= max(1, fold_at // 2)
-            progress.dead = dict(foldable[:FOLD_MAX]) if is_enough else {}
-            progress.search_s = now.mono_s + RECHECK_S
-        return progress.dead
-
-
-# --- folds ---
-
-
-def _is_applied(model: Scuttlebutt, fold: Fold | None) -> bool:
-    return fold is None or model.floor[FOLDS] >= fold.time
-
-
-def folded_of(model: Scuttlebutt, fold: Fold | None) -> Times:
-    """Return what the latest fold removed from the model's clock, if it was applied here.
-
-    A member that has not applied it still has these sources in its floor. Without them, this
-    node would seem to be below that floor, and would have to rejoin.
-    """
-    if fold is None or not _is_applied(model, fold):
-        return {}
-    return {source: time for source, time in fold.times.items() if not model.clock[source]}
-
-
-def fold_if_stable(model: Slots, fold: Fold, is_stable: IsStable) -> bool:
-    """Apply the latest fold if all members have it. Returns whether anything changed.
-
-    This is repeated later, because a peer may bring back sources that were folded.
-    """
-    if not _is_applied(model, fold):
-        if not is_stable(FOLDS, fold.time):
+    def _fold(self, model: Scuttlebutt, progress: Progress, now: Instant) -> bool:
+        """Fold the inactive sources of a model, if there are enough. Returns whether it did."""
+        members = self._members
+        fold_at = members.settings.fold_at
+        length = len(model.clock)
+        was_searched = length == progress.searched_length and now.mono_s < progress.search_s
+        if length <= fold_at or was_searched or model.folds.sources >= FOLDED_MAX:
             return False
-        model.floor.rise(FOLDS, fold.time)
-    return model.fold(fold.times)
+        progress.searched_length = length
+        progress.search_s = now.mono_s + RECHECK_S
+
+        others = list(members.others(now.wall_ms))
+        running = [m.node_id for m in others if not members.is_down(m.node_id)]
+        if not all(member.knows_folds for member in others):
+            fold_at = MIXED_FOLD_AT
+        elif any(node_id < members.author.node_id for node_id in running - members.stopped.keys()):
+            fold_at *= ANY_NODE_FOLDS
+        # Peers would refuse the name of a fold that has a time in the future (I9).
+        past = [item for item in model.clock.items() if item[1] <= now.wall_ms * TICKS_PER_MS]
+        ended = [item for item in past if members.has_ended(*item, now.wall_ms)]
+        if len(ended) <= fold_at:
+            return False
+        model.fold(dict(ended[:FOLD_SOURCES_MAX]))
+        progress.search_s = -inf
+        return True
+
+    def _folds_for_floor(self, model: Slots) -> Times:
+        """Return the folds in the clock on disk, if they would shorten the floor. Else {}."""
+        if len(model.floor) - len(model.clock) < self._members.settings.fold_at:
+            return {}
+        clock = model.durable_clock
+        return {s: time for s, time in clock.items() if s in clock.folded and not model.floor[s]}

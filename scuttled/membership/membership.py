@@ -6,11 +6,11 @@ those it is not linked with. A few rows are shared by all nodes:
     <node id>      {"name", "address", "version", "life"}       written when that changes; also
                    "others": further addresses; "memory": true without a disk; "stopped": true
                    while it is shut down on purpose; "slept": when its machine last woke up (ms);
-                   "trusted": its trusted time (ms), while its wall clock is in doubt
+                   "trusted": its trusted time (ms), while its wall clock is in doubt;
+                   "folds": true if its release knows folds
     down           | node id 8 bytes | since 8 | found 8 | ...    by the last failure detection
                    (ms; since 0: up again)
     cut/<model>    | roster 8 bytes | members 4 | source 12 | timestamp 8 | ...       see cleanup
-    fold/<model>   | timestamp 8 bytes | source 12 | timestamp 8 | ...                see cleanup
 
 Ids of nodes have 16 hex digits in keys, and numbers in bytes are big-endian.
 
@@ -18,7 +18,7 @@ No row shows how far its node has come, or that it is alive: with N members that
 for each write, and for each minute. A node that needs to know sends a query (see queries).
 
 *Who counts.* A member that was down for `forget_after`, or whose row was deleted by `forget`, no
-longer counts. It rejoins by a RESET only if something that it has not seen was collected
+longer counts. It has to rejoin only if something that it has not seen was collected
 meanwhile. (tests/support/nodes/encounters tries this at random.)
 """
 
@@ -32,20 +32,16 @@ from typing import Any, NamedTuple, Self
 from scuttled.membership.addresses import OFFERED_MAX
 from scuttled.models.map import Map
 from scuttled.printable import one_line
-from scuttled.protocol.messages import Times
 from scuttled.replica.change import BYTES, DELETED, JSON, Slot, parse
-from scuttled.replica.hlc import Author
-from scuttled.replica.rejoin import Rejoin
+from scuttled.replica.folds import TIME, is_fold_name, pack_times
+from scuttled.replica.hlc import LIFE_MAX, Author
 from scuttled.replica.update import (
     NODE_ID_BYTES,
-    STAMP_BYTES,
     TICKS_PER_MS,
     NodeId,
     Source,
     life_of,
     node_of,
-    stamp,
-    timestamp_of,
 )
 from scuttled.strict_json import read_object
 from scuttled.version import __version__
@@ -53,7 +49,6 @@ from scuttled.version import __version__
 # --- shared rows, as bytes ---
 
 _VERDICT = Struct(">8sQQ")  # node id, since, found
-_TIME = Struct(">12sQ")  # source, timestamp
 
 
 class Verdict(NamedTuple):
@@ -74,33 +69,15 @@ class Cut(NamedTuple):
     times: dict[Source, int]
 
     def pack(self) -> bytes:
-        return self.roster + self.members.to_bytes(4, "big") + _pack_times(self.times)
+        return self.roster + self.members.to_bytes(4, "big") + pack_times(self.times)
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:
         return cls(packed[:8], int.from_bytes(packed[8:12], "big"), _unpack_times(packed[12:]))
 
 
-class Fold(NamedTuple):
-    """Sources that were removed from the clock of a model, with their last times."""
-
-    time: int  # timestamp of the fold itself
-    times: dict[Source, int]
-
-    def pack(self) -> bytes:
-        return stamp(self.time) + _pack_times(self.times)
-
-    @classmethod
-    def unpack(cls, packed: bytes) -> Self:
-        return cls(timestamp_of(packed), _unpack_times(packed[STAMP_BYTES:]))
-
-
-def _pack_times(times: Times) -> bytes:
-    return b"".join(_TIME.pack(source, time) for source, time in times.items())
-
-
 def _unpack_times(packed: bytes) -> dict[Source, int]:
-    return {Source(source): time for source, time in _unpack(_TIME, packed)}
+    return {Source(source): time for source, time in _unpack(TIME, packed)}
 
 
 def _unpack(layout: Struct, packed: bytes) -> Iterator[tuple[Any, ...]]:
@@ -115,22 +92,20 @@ def _unpack(layout: Struct, packed: bytes) -> Iterator[tuple[Any, ...]]:
 
 MEMBERS = "_members"
 DOWN = "down"  # key of the row that lists the members that are down
-FOLD = "fold/"  # followed by a model's name: key of the row with its latest fold
 CUT = "cut/"  # followed by a model's name: key of the row with its latest cut
 MEMORY_DOWN_MS = 180_000  # a node without disk that is down for longer no longer counts
 FORGET_AFTER_MS = 7 * 86_400_000
 
 FORGOTTEN = "other nodes had forgotten this node: it announces itself again"
 
-# A clock with more sources is folded if at least half as many are dead.
-FOLD_AT = 512
+FOLD_AT = 64  # inactive sources in a clock, which are then folded
 # Younger deletions are not collected, since watchers may be this far behind.
 COLLECT_AGE_MS = 60_000
 
-# After this time, a deleted row is removed, and a source that belongs to no member and has not
-# written is considered dead.
+# After this time, the deleted row of a node without disk is removed, and a source that belongs to
+# no member and has not written is considered inactive.
 STALE_AFTER_MS = 3_600_000
-LIFE_MAX = 2**32 - 1
+DISKLESS = b"memory"  # the payload of such a deletion
 # A machine that has not slept for this long no longer counts as one that sleeps.
 SLEEP_MEMORY_MS = 30 * 86_400_000
 NAMES_MAX = 10_000  # remembered names of nodes, mostly of former members
@@ -146,9 +121,8 @@ class NodeSettings(NamedTuple):
     address: str = ""  # where others can dial it, if the operator has configured that
     max_skew_ms: int = 60_000
     forget_after_ms: int = FORGET_AFTER_MS
-    rejoin: Rejoin = Rejoin.OWN
     collect_age_ms: int = COLLECT_AGE_MS
-    fold_at: int = FOLD_AT  # sources in a model's clock, see FOLD_AT
+    fold_at: int = FOLD_AT
     began_ms: int = 0  # when this daemon was started
     max_bytes: int = 10**9  # memory that its models may take
     listen: tuple[str, ...] = ()  # addresses at which it listens
@@ -164,6 +138,7 @@ class Member:
     version: str = ""
     life: int = 0
     memory: bool = False  # it has no disk: when it ends, its state and its id are gone
+    knows_folds: bool = False  # False for earlier releases
     slept_ms: int = 0  # when its machine last woke up; 0 if it was never suspended
     trusted_ms: int = 0  # see `Membership.trusted_ms`
     # By model, the position in this node's log up to which the member had everything on disk when
@@ -200,9 +175,8 @@ class Membership:
         self.names: dict[NodeId, str] = {}
         # The latest result of the failure detector.
         self.verdicts: dict[NodeId, Verdict] = {}
-        # The latest cut and the latest fold of each model.
+        # The latest cut of each model.
         self.cuts: dict[str, Cut] = {}
-        self.folds: dict[str, Fold] = {}
         # Members that were shut down on purpose and do not run again, with the time in ms.
         self.stopped: dict[NodeId, int] = {}
         # Nodes that were forgotten or expelled, or had no disk and were shut down. A node without
@@ -254,7 +228,7 @@ class Membership:
         if (
             self._cursor < log.origin
         ):  # the state was replaced, and some rows are gone (clock_repair)
-            for rows in (self.known, self.stopped, self.verdicts, self.cuts, self.folds):
+            for rows in (self.known, self.stopped, self.verdicts, self.cuts):
                 rows.clear()
         start, self._cursor = self._cursor, log.end
         for _, record, source in log.entries(start):
@@ -266,8 +240,6 @@ class Membership:
                 self.verdicts = {NodeId(node_id): Verdict(*times) for node_id, *times in verdicts}
             elif key.startswith(CUT):
                 self.cuts[key.removeprefix(CUT)] = Cut.unpack(payload)
-            elif key.startswith(FOLD):
-                self.folds[key.removeprefix(FOLD)] = Fold.unpack(payload)
             elif (node_id := _parse_node_id(key)) is not None:
                 self._read_member(node_id, row)
 
@@ -299,6 +271,7 @@ class Membership:
         texts = map(_sanitize, addresses[:OFFERED_MAX])
         member.addresses = tuple(dict.fromkeys(filter(None, texts)))
         member.memory = fields.get("memory") is True
+        member.knows_folds = fields.get("folds") is True
         slept_ms = fields.get("slept")
         member.slept_ms = slept_ms if type(slept_ms) is int else 0
         trusted_ms = fields.get("trusted")
@@ -328,7 +301,7 @@ class Membership:
         """Return whether deletions wait for a member.
 
         A node without disk that was killed holds nothing any more, and never returns with the same
-        id. If it was merely away for that long, it rejoins by a RESET, like any other member that
+        id. If it was merely away for that long, it has to rejoin, like any other member that
         no longer counts. So it does not bring back anything that was deleted meanwhile.
         """
         if not self.is_down(member.node_id):
@@ -351,16 +324,16 @@ class Membership:
         """
         node_id = node_of(source)
         if node_id == self.author.node_id:
-            return life_of(source) < self.author.life
+            return source != self.author.source
         member = self.known.get(node_id)
         if member is not None:
-            return life_of(source) < member.life
-        return wall_ms - time // TICKS_PER_MS >= STALE_AFTER_MS
+            return life_of(source) != member.life
+        return is_fold_name(source) or wall_ms - time // TICKS_PER_MS >= STALE_AFTER_MS
 
     def _not_counting(self, wall_ms: int) -> frozenset[NodeId]:
         """Return the other members that no longer count.
 
-        Their number is needed for each CLOCK, and each time that deletions are examined. So only
+        Their number is needed each time that deletions are examined. So only
         members that are down are checked.
         """
         known = self.known
@@ -428,7 +401,7 @@ class Membership:
         """Write this node's row if it is no longer true. Others can dial it at `addresses`.
 
         If the clock of `_members` has no room for our source, the other members do not count this
-        node. It then needs a RESET if something is collected that it has not seen, like any node
+        node. It then has to rejoin if something is collected that it has not seen, like any node
         that was away.
         """
         self.forgot_me = self.forgot_me and self.model.has_room
@@ -444,6 +417,7 @@ class Membership:
             "slept": self.slept_ms,
             "trusted": self.trusted_ms if self.stored else 0,
             "life": self.author.life,
+            "folds": True,
         }
         required = ("name", "address", "version", "life")
         written = {name: value for name, value in fields.items() if value or name in required}
@@ -464,14 +438,17 @@ class Membership:
         packed = b"".join(_VERDICT.pack(node_id, *times) for node_id, times in verdicts.items())
         self._write(DOWN, BYTES, packed, wall_ms)
 
-    def publish(self, key: str, row: Cut | Fold, wall_ms: int) -> None:
-        """Publish a row for all members. `key` is CUT or FOLD with the name of a model."""
-        self._write(key, BYTES, row.pack(), wall_ms)
+    def publish_cut(self, model: str, cut: Cut, wall_ms: int) -> None:
+        """Publish what all members have of a model on disk."""
+        self._write(CUT + model, BYTES, cut.pack(), wall_ms)
 
     def forget(self, node_id: NodeId, wall_ms: int) -> None:
         """Delete a member's row. It then no longer counts on any node."""
-        self.model.discard(node_id.hex(), wall_ms)
-        self._on_write()
+        key = node_id.hex()
+        if self.model.find(key, wall_ms) is not None:
+            is_diskless = node_id in self.known and self.known[node_id].memory
+            self.model.fill(key.encode(), DELETED, DISKLESS * is_diskless, wall_ms)
+            self._on_write()
 
     def forget_diskless(self, wall_ms: int) -> None:
         """Delete the rows of nodes without disk that no longer count.
@@ -485,26 +462,18 @@ class Membership:
                     self.forget(node_id, wall_ms)
 
     def remove_old(self, wall_ms: int) -> None:
-        """Remove rows that were deleted long ago, and dead sources.
+        """Remove the deleted rows of nodes without disk, once they are old.
 
-        The rows are selected by age, which no other model allows: a member that was away for longer
-        may bring one back. The failure detector then finds that node down, and the row is deleted
-        again. (A floor would force a RESET on every new node, which writes its row before it has
-        met any other.)
+        They are selected by age, which no other model allows: a member that was away for longer may
+        bring one back. The failure detector then finds that node down, and the row is deleted
+        again. That would not happen to a node with a disk, so its deletion is kept for ever.
         """
-        collected = self.model.collect(
-            lambda source, time: True, wall_ms - STALE_AFTER_MS, alone=True
-        )
-        dead = {
-            source: time
-            for source, time in self.model.clock.items()
-            if wall_ms - time // TICKS_PER_MS >= STALE_AFTER_MS
-            and self.has_ended(source, time, wall_ms)
-        }
+        deletions = self.model.oldest_tombstones()
+        diskless = {(row.source, row.timestamp) for row in deletions if row.payload == DISKLESS}
         if len(self.names) > NAMES_MAX:
             self.names = {node_id: member.name for node_id, member in self.known.items()}
             self.left.clear()
-        if self.model.fold(dead) or collected:
+        if self.model.collect(lambda *rank: rank in diskless, wall_ms - STALE_AFTER_MS, alone=True):
             self._on_write()
 
     def stop(self, wall_ms: int) -> None:

@@ -9,20 +9,40 @@ et al. 2011, with one signed sum per source.) A new life of a node has its own s
 import json
 
 from scuttled.errors import DataError, RemoteProtocolError, UsageError
+from scuttled.models.indexed import Indexed
 from scuttled.models.operations import operation, reading
 from scuttled.replica.change import JSON, Slot
-from scuttled.replica.slots import Slots
+from scuttled.replica.hlc import Author
 from scuttled.replica.update import SOURCE_BYTES, Source, source_text
 
 TOTAL_MAX = 2**63 - 1
 _MARK = b"."
 
 
-class Counter(Slots):
+class Counter(Indexed):
     """A number to which several nodes add. No addition is lost or counted twice."""
 
     data_type = "counter"
     strict = True
+
+    def __init__(self, name: str = "default", author: Author | None = None) -> None:
+        super().__init__(name, author)
+        # The sum of each slot, and their total. A fleet leaves a slot with each start of a node.
+        self._sums: dict[bytes, int] = {}
+        self._total = 0
+
+    def _index_change(self, slot: Slot) -> None:
+        amount = _sum_of(slot) if slot.shown(0) else 0
+        self._total += amount - self._sums.get(slot.slot, 0)
+        self._sums[slot.slot] = amount
+
+    def _clear_index(self) -> None:
+        self._sums = {}
+        self._total = 0
+
+    def _index(self, positions: list[int], records: list[bytes], sources: list[Source]) -> None:
+        super()._index(positions, records, sources)
+        self._refresh_index()  # or the first addition after a start would take long
 
     def check_slot(self, slot: bytes) -> None:
         """Check that the slot is named after a source. Raises RemoteProtocolError if not."""
@@ -35,7 +55,8 @@ class Counter(Slots):
 
     def to_json(self) -> int:
         """Return the sum over all sources."""
-        return sum(_sum_of(slot) for slot in self.shown())
+        self._refresh_index()
+        return self._total
 
     @operation
     def add(self, by: int = 1) -> int:

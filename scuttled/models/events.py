@@ -7,6 +7,9 @@ is imported into another cluster gets a new source there. But it keeps the name 
 holds the original source and time, so a listener with a cursor of the old cluster still skips the
 events that it has processed. A listener that wants only new events has its start time in its clock,
 under ANY_SOURCE.
+
+A cursor may name a fold (replica/folds) whose list the node does not have, as after such an import.
+The listener has then processed the events up to the time of that fold, which it had received.
 """
 
 from collections import OrderedDict
@@ -18,6 +21,7 @@ from scuttled.models.entries import Entries, entry_name, entry_slot, made_at, ma
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, unpack
 from scuttled.replica.change import BYTES, KIND_NUMBERS, KINDS, Slot
+from scuttled.replica.folds import is_fold_name
 from scuttled.replica.hlc import Author
 from scuttled.replica.signatures import bridged_source
 from scuttled.replica.slots import Slots
@@ -31,17 +35,17 @@ from scuttled.replica.update import (
     source_text,
     timestamp_of,
 )
+from scuttled.replica.version_vector import Clock
 
 # --- listeners ---
 
 SCAN_ENTRIES_MAX = 1000  # events that are examined in one call
-# The entry in a listener's clock for the time at which it started, which counts for all sources. A
-# model's clock may have the time of a fold here (see membership/cleanup). That is harmless, since
-# the fold is older than the start of the listener.
+# The entry in a listener's clock for the time at which it started, which counts for all sources.
 ANY_SOURCE = Source(bytes(SOURCE_BYTES))
 # Restored events raise the entry ANY_SOURCE, too. This entry then has the first bytes of the author
 # of the last one, since events of several authors can have the same time.
 LAST_RESTORED = Source(b"\xff" * SOURCE_BYTES)
+_NONE_RESTORED = 1 << 56  # above every author
 
 
 class Event(NamedTuple):
@@ -75,17 +79,25 @@ class Listener:
         # Ends the listener. The code that connects it to a source of wake-ups sets this.
         self.close: Callable[[], object] = lambda: None
         self._names = frozenset(names)
-        self._follower = Follower(model, heard)
+        # The entries of the first cursor, and the folds among them.
+        self._listed = dict(heard or {})
+        self._last_restored = self._listed.pop(LAST_RESTORED, _NONE_RESTORED)
+        self._follower = Follower(model, self._listed)
+        self._named_folds = [(s, time) for s, time in self._listed.items() if is_fold_name(s)]
         # The times of bridged sources in the first cursor, and the results of `_replaced_until`.
-        self._bridged = {at for source, at in self.heard.items() if not life_of(source)}
+        self._bridged = {at for source, at in self._listed.items() if not life_of(source)}
         self._replaced: dict[Source, int] = {}
-        # The end of the log and the cursor when this listener began.
-        self._start = (model.log.end, dict(self.heard))
+        # The end of the log, the clock and the last restored event when this listener began.
+        restored = (self._listed.get(ANY_SOURCE, 0), self._last_restored)
+        self._start = (model.log.end, Clock(self._listed, model.folds), restored)
 
     @property
     def heard(self) -> dict[Source, int]:
         """The cursor as a clock: the time up to which each source was processed."""
-        return self._follower.given
+        heard = self._follower.given.copy_times()
+        if self._last_restored != _NONE_RESTORED:
+            heard[LAST_RESTORED] = self._last_restored
+        return heard
 
     def has_news(self) -> bool:
         """Return True if `events` may yield something. Cheap."""
@@ -109,20 +121,21 @@ class Listener:
 
     def _is_repeated(self, slot: Slot) -> bool:
         """Return True if the listener has processed another update with this event."""
+        given = self._follower.given
         author = made_by(slot)
         if slot.source != author:
             # An event from the future is restamped by its writer, and by each node that had
             # accepted it (node/clock_repair). The cursor has an entry for the latter copies.
             stand_ins = bridged_source(author, b"\0")  # no npm id has this name
-            if self.heard.get(stand_ins, 0) >= made_at(slot):
+            if given.covers(stand_ins, made_at(slot)):
                 return True
             if made_at(slot) > slot.timestamp and node_of(author) != node_of(slot.source):
-                self.heard[stand_ins] = made_at(slot)
+                given.rise(stand_ins, made_at(slot))
         # An npm peer sends its events to each node that it connects to, and the last copy may win.
         earlier = self.model.copies.get(slot.slot, ()) if isinstance(self.model, Events) else ()
-        if any(self.heard.get(source, 0) >= time for source, time in earlier):
+        if any(given.covers(source, time) for source, time in earlier):
             return True
-        return self._is_known_copy(slot) or slot.timestamp <= self._replaced_until(slot)
+        return self._is_known(slot) or slot.timestamp <= self._replaced_until(slot)
 
     def _replaced_until(self, slot: Slot) -> int:
         """Return up to which time the events of a bridged source are copies of processed ones.
@@ -138,30 +151,36 @@ class Listener:
             self._replaced[slot.source] = max(times, default=0)
         return self._replaced[slot.source]
 
-    def _is_known_copy(self, slot: Slot) -> bool:
-        """Return True if this is a copy of an event that the listener must not report.
+    def _is_known(self, slot: Slot) -> bool:
+        """Return True if the listener has processed this event, although its clock lacks it.
 
         An import writes events again, oldest first. A copy is skipped if the listener has processed
         the original or another copy, or started after it was emitted. Otherwise the cursor moves
         past it: by two entries for all authors, so that it does not grow with their number.
         """
         author, time = made_by(slot), made_at(slot)
+        if author not in self._listed and any(
+            until >= time and name not in self.model.folds.by_name
+            for name, until in self._named_folds
+        ):
+            return True
         if slot.source == author and slot.timestamp <= time:
             return False
+        given = self._follower.given
         rank = (time, int.from_bytes(author[:7], "big"))
-
-        def restored(heard: Mapping[Source, int]) -> tuple[int, int]:
-            return heard.get(ANY_SOURCE, 0), heard.get(LAST_RESTORED, 1 << 56)
-
+        restored = (given[ANY_SOURCE], self._last_restored)
         # A copy is read after later updates of its author, and these have moved the cursor. If it
         # was here from the start, the listener has not come across its original since then.
-        start_end, start_heard = self._start
-        heard = start_heard if self._follower.position < start_end else self.heard
-        if time <= heard.get(author, 0) or rank <= restored(heard):
+        start_end, start_given, start_restored = self._start
+        start_given.refresh()
+        is_early = self._follower.position < start_end
+        heard, limit = (start_given, start_restored) if is_early else (given, restored)
+        if heard.covers(author, time) or rank <= limit:
             return True
         # A copy that is older than its name is from clock repair, and one without a life from npm.
-        if time < slot.timestamp and life_of(slot.source) and rank > restored(self.heard):
-            self._follower.given.update(zip((ANY_SOURCE, LAST_RESTORED), rank, strict=True))
+        if time < slot.timestamp and life_of(slot.source) and rank > restored:
+            given.rise(ANY_SOURCE, time)
+            self._last_restored = rank[1]
         return False
 
     def cursor(self) -> str:

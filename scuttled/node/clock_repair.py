@@ -18,7 +18,7 @@ continues as a new life:
   dropped.
   But what such an update had superseded here is gone, and nothing outranks it. So the clock of the
   model claims nothing any more except the new life, its floor is dropped, and peers send everything
-  that they have. If that is below a peer's floor, this node rejoins by a RESET.
+  that they have. If that is below a peer's floor, this node rejoins.
   These claims are true again as soon as each of the removed updates has a newer one in its place.
   That is so when their writers have written them again, and this node then takes clock and floor
   back (`GivenUpClock`). Otherwise, if all nodes had given up their clocks, none would ever cover
@@ -40,7 +40,7 @@ tests/support/nodes/encounters tries these rules at random, also with each of th
 """
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
 from operator import attrgetter
@@ -66,6 +66,7 @@ from scuttled.replica.update import (
     stamp,
     timestamp_of,
 )
+from scuttled.replica.version_vector import Clock
 from scuttled.units import format_duration
 
 # Updates are written again this much above the latest time that peers accept, so that they outrank
@@ -105,8 +106,7 @@ class TakenBack:
         issued = f"{self.issued_count} own updates ({names}{more})" if names else "no own updates"
         message = (
             f"the clock was ahead: updates from up to {format_duration(self.ahead_ms / 1000)} in "
-            f"the future are restamped, and this node continues as life {self.life}; reissued "
-            f"{issued}"
+            f"the future are restamped; reissued {issued}"
         )
         if self.kept_count or self.dropped_count:
             message += (
@@ -132,7 +132,7 @@ def take_back(
     in one transaction, with the life and the clock. Own leases above the timestamp `right_after`
     keep their end, which `expiry` has corrected.
     """
-    author.begin_life(author.life + 1)
+    author.renew()
     report = TakenBack(now_ms, author.hlc.last // TICKS_PER_MS - now_ms, author.life)
 
     # Remove the future from each model that has any.
@@ -251,7 +251,7 @@ class _ModelRepair:
         state = self._new_state
         # If the clock has too many sources to add the new life, start with an empty one.
         self.unclaimed |= bool(self.own) and not model.has_room
-        times = {source: min(time, cap) for source, time in model.clock.items()}
+        times = {source: min(time, cap) for source, time in model.clock.unfolded().items()}
         if not self.unclaimed:
             state.clock.merge(times.items())
             state.floor.merge(model.floor.items())
@@ -312,7 +312,7 @@ class GivenUpClock:
     def restore(self) -> bool:
         """Give clock and floor back to the model. Returns False if it has too many sources now."""
         model = self.model
-        if len(model.clock.copy_times() | self.times) > SOURCES_MAX:
+        if len(Clock(model.clock.copy_times() | self.times, model.folds)) > SOURCES_MAX:
             return False
         model.clock.merge(self.times.items())
         model.floor.merge(self.floor.items())
@@ -327,9 +327,9 @@ FREED_PER_CALL = 4_000  # updates freed at a time: some 5 ms, since they were no
 
 
 class ReplacedStates:
-    """Models whose state was replaced: by a peer's at a RESET, or because a future was taken back.
+    """Work on whole states, and its reports: joins, and repairs of a clock that was ahead.
 
-    The old states are freed in pieces: freeing a million updates at once would stall the loop.
+    It is done in steps, since even freeing a million updates at once would stall the loop.
     """
 
     def __init__(self) -> None:
@@ -337,13 +337,17 @@ class ReplacedStates:
         self.resets_count = 0  # since the start
         self.taken_back: deque[TakenBack] = deque(maxlen=REPORTS_MAX)
         self.discarded: list[DiscardedState] = []
+        self.joins: deque[Iterator[None]] = deque()  # that are not complete
         self.given_up: list[GivenUpClock] = []
 
-    def free_some(self) -> bool:
-        """Free a part of one state. Returns True if there is more."""
-        if self.discarded and not self.discarded[-1].free(FREED_PER_CALL):
+    def step(self) -> bool:
+        """Do a part of a join, or free a part of one state. Returns True if there is more."""
+        if self.joins:
+            if next(self.joins[0], True):
+                self.joins.popleft()
+        elif self.discarded and not self.discarded[-1].free(FREED_PER_CALL):
             del self.discarded[-1]
-        return bool(self.discarded)
+        return bool(self.joins or self.discarded)
 
     def note_taken_back(
         self,
@@ -358,8 +362,7 @@ class ReplacedStates:
 
     def regain_clocks(self) -> list[Scuttlebutt]:
         """Restore the clocks that were given up and are true again. Returns their models."""
-        # After a RESET, a model has the clock of a peer.
-        waiting = [given_up for given_up in self.given_up if given_up.model.unclaimed]
+        waiting = self.given_up
         ready = [given_up for given_up in waiting if given_up.is_truthful()]
         self.given_up = [given_up for given_up in waiting if given_up.slots]
         return [given_up.model for given_up in ready if given_up.restore()]

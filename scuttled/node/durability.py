@@ -7,12 +7,12 @@ what the disk does:
 
           set_failure(message)                 relay_unsaved(True)
     works  ---------------->  failing  ---------------------->  failing, relaying
-           <----------------           (a mark says so on disk)
+           <----------------
           set_failure("")
 
 While the disk fails, writes of users are rejected, and pending ones wait; reads go on. If the
 disk is full, writes that free something are accepted. While the node *relays*, it sends updates
-although they are not saved. This is safe because the mark makes the next start begin a new life.
+although they are not saved. This is safe because the next start begins a new life (I5).
 """
 
 from collections import Counter
@@ -20,10 +20,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 
 from scuttled.errors import StorageError
+from scuttled.node.lives import PastLives
 from scuttled.replica.checkpoint import (
     Batch,
     database_part,
-    is_for_journal,
     is_in_database,
     journal_part,
     note_in_database,
@@ -85,6 +85,8 @@ class Durability:
         self._hlc_saved = author.hlc.last
         # The life of this node in the database. The journal takes no updates of another life.
         self._life_in_database = author.life
+        # The earlier lives. They are saved together with a new one.
+        self.lives = PastLives()
 
     # --- what is new ---
 
@@ -140,7 +142,7 @@ class Durability:
         for name, model in list(self._dirty.items()):
             if name in self._held:
                 continue
-            if self.author.life != self._life_in_database or not is_for_journal(model):
+            if self.author.life != self._life_in_database or model.log.storage.needs_database:
                 self.needs_database = True
             elif model.is_saved:
                 del self._dirty[name]
@@ -174,7 +176,8 @@ class Durability:
         self.needs_database = False
         # The journal may have had the latest value, and is deleted after the transaction.
         hlc = self._hlc_to_save() or self._hlc_saved
-        return Batch(parts, self.author.life, hlc) if is_needed else None
+        lives = self.lives.text if self.author.life != self._life_in_database else ""
+        return Batch(parts, self.author.life, hlc, lives) if is_needed else None
 
     def note_in_database(self, batch: Batch) -> None:
         """Record that the database has the batch, and let links send its updates."""
@@ -253,6 +256,12 @@ class Durability:
         """Whether storage is ready for a model to be replaced."""
         is_replacing = any(model.log.storage.replaced for model in self.models.values())
         return not (self.failure or self.relays_unsaved or is_replacing)
+
+    @property
+    def has_database(self) -> bool:
+        """True if everything that only the database can save is there, or needs no disk."""
+        models = self.models.values()
+        return not (self.stored and any(model.log.storage.needs_database for model in models))
 
     def note_hlc_lowered(self) -> None:
         """Have a lower clock saved, because the future was taken back."""

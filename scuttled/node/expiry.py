@@ -221,4 +221,4 @@ class Expiry:
         life = life_of(lease.source)
         # A short way up leaves room for further corrections.
         life += 1 + draw % ((LIFE_MAX - life) // 16 + 1)
-        return make_source(self._author.node_id, min(life, LIFE_MAX))
+        return make_source(self._author.node_id, min(life, LIFE_MAX - 1))

@@ -10,13 +10,14 @@ Each subject has its own component of the node, and callers use that component d
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from math import inf
 from typing import TypeVar
 
 from scuttled.errors import DataError, Refused
 from scuttled.membership.addresses import Addresses, is_remote
-from scuttled.membership.cleanup import Cleanup, folded_of
+from scuttled.membership.cleanup import Cleanup
 from scuttled.membership.failure_detector import FailureDetector
 from scuttled.membership.membership import FORGOTTEN, MEMBERS, Membership, NodeSettings
 from scuttled.membership.notices import Notices
@@ -28,8 +29,7 @@ from scuttled.node.clock_repair import ReplacedStates, take_back
 from scuttled.node.consistency import ConsistencyCheck
 from scuttled.node.durability import Durability
 from scuttled.node.expiry import Expiry
-from scuttled.node.rollback_detection import RollbackDetection
-from scuttled.node.timekeeping import Timekeeping
+from scuttled.node.timekeeping import JUMP_MS, Timekeeping
 from scuttled.protocol.flow_control import RATES, FlowControl
 from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_link
 from scuttled.protocol.host import Gate, Host
@@ -37,6 +37,7 @@ from scuttled.protocol.link import Link
 from scuttled.protocol.messages import (
     FOLDED,
     FULL,
+    JOINS,
     LAZY,
     PROBES,
     PROTOCOL,
@@ -49,18 +50,21 @@ from scuttled.protocol.messages import (
     Query,
     Response,
     Tell,
-    Times,
 )
+from scuttled.replica.change import CLEAR
 from scuttled.replica.checkpoint import SavedModel
+from scuttled.replica.folds import is_fold_name
 from scuttled.replica.hlc import Author
-from scuttled.replica.rejoin import Rejoined, rejoin
+from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.signatures import Keyring
 from scuttled.replica.slots import Slots
-from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, Source, source_text
+from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, node_of, source_text
+from scuttled.replica.version_vector import Clock
 from scuttled.subscribers import Subscribers
 from scuttled.trust.invitations import Invitations
 from scuttled.trust.trust import KEYS, Trust, statement_verifier
+from scuttled.units import format_names
 from scuttled.version import __version__
 
 DEFAULT_MODEL = "default"
@@ -70,6 +74,7 @@ CHECK_MIN_S = 0.9  # the shortest interval: the previous check may have been lat
 PRUNE_INTERVAL_MS = 60_000  # between removals of rows that were deleted long ago
 SLEPT_S = 60.0  # a machine that was suspended for this long is expected to sleep again
 CHECK_SOON_S = 0.25  # while answers of members are awaited
+JOIN_STEPS = 4  # that are done at once; a longer join continues in the background
 
 Model = TypeVar("Model", bound=Scuttlebutt)
 
@@ -111,6 +116,7 @@ class Node(Host[Link]):
         # --- members; every node has these models
         self._add(Map(DEFAULT_MODEL, author))
         rows = self._add(Map(MEMBERS, author))
+        rows.was_linked = False
         self.members = Membership(
             rows, author, settings, stored=stored, wrote=lambda: self.accepted(rows, urgent=False)
         )
@@ -135,13 +141,13 @@ class Node(Host[Link]):
         self.time = Timekeeping(settings.max_skew_ms)
         self.expiry = Expiry(self._slot_models, self.members, self.accepted)
         self.replaced = ReplacedStates()
-        self._rollbacks = RollbackDetection(self.models, author)
         # Describes the older node that has our id, or "" if there is none. The owner of the node
         # then takes another id and calls `change_id`.
         self.duplicate_id = ""
-        # True until this state has met another node. From then on, deletions that are collected
-        # have to raise the floor.
-        self.alone = True
+        # True until the first link of this run, if the state has only updates of this node.
+        self._is_newcomer = True
+        # True while the database has not recorded that first link.
+        self._is_shedding = False
         # Number of updates refused so far because they were stamped in the future.
         self.future_count = 0
         # Number of updates refused so far because they could not be verified, by cause.
@@ -153,6 +159,8 @@ class Node(Host[Link]):
         self._pruned_ms = 0
         # Steady clock minus monotonic clock at the last check. It grows while the machine sleeps.
         self._asleep_s = inf
+        # Wall clock minus monotonic clock, at the last call of `check_resumed`.
+        self._offset_ms = inf
 
     def begin(self, saved: Iterable[SavedModel], wall_ms: int) -> None:
         """Load the models that storage has saved, and announce this node.
@@ -161,7 +169,6 @@ class Node(Host[Link]):
         old version had created as another type.
         """
         for model in saved:
-            self.alone = False  # a saved state may have met others
             if model.data_type not in MODELS:
                 raise DataError(
                     f"model '{model.name}' on disk has an unknown data type: {model.data_type:.40}",
@@ -180,8 +187,11 @@ class Node(Host[Link]):
                 model.floor,
                 model.marks,
                 model.in_database,
+                model.folds,
             )
-        self._rollbacks.begin(wall_ms)
+        self._is_newcomer = self.alone or self._has_only_own_updates()
+        if self.author.before != self.author.source:
+            self.durability.lives.note_end(self.author.before, self.models)
         hlc_ms = self.author.hlc.last // TICKS_PER_MS
         self.members.begin(hlc_ms, wall_ms)
         self.expiry.begin(wall_ms)
@@ -190,6 +200,56 @@ class Node(Host[Link]):
         self._announce(wall_ms)
         if self.trust is not None:
             self.trust.begin(wall_ms)
+
+    # --- a node that was tried alone ---
+    #
+    # Its deletions concern only its own writes. They must not remove the keys of a cluster that it
+    # joins later, so it forgets them before its first link.
+
+    @property
+    def alone(self) -> bool:
+        """True until this state has met another node. From then on, it needs floors."""
+        return not self.members.model.was_linked
+
+    def _has_only_own_updates(self) -> bool:
+        """Return whether no other node has written anything. Programs may have read, though."""
+        return len(self.members.model.slot_names()) <= 1 and all(
+            node_of(source) == self.author.node_id or is_fold_name(source)
+            for model in self.models.values()
+            for source in model.clock.unfolded()
+        )
+
+    def merge_notes(self) -> list[str]:
+        """Return what becomes of this node's data when it meets another cluster, as sentences."""
+        models = [model for model in self._slot_models() if not model.is_system]
+        sentences = []
+        if names := [model.name for model in models if model.count]:
+            sentences.append(f"the data of this node is merged in: {format_names(names)}")
+            sentences.append(
+                "both sides keep their keys; where both have one, the later write wins"
+            )
+        dropped = [model.name for model in models if model.lookup(CLEAR)]
+        if self._is_newcomer and (dropped or any(model.tombstones for model in models)):
+            sentences.append("what was deleted or dropped here is not deleted there")
+        elif dropped:
+            sentences.append(f"the drop of {format_names(dropped)} deletes older keys there, too")
+        if names and not self._is_newcomer:
+            sentences.append("a model that was dropped there loses its older keys here")
+        return sentences
+
+    def _shed_deletions(self) -> None:
+        """Forget all deletions and drops. No session begins until that is on disk."""
+        self._is_newcomer = False
+        for model in self._slot_models():
+            if not model.is_system and model.shed_deletions(alone=self.alone):
+                self._is_shedding = True
+                self.accepted(model, urgent=False)
+        rows = self.members.model
+        if self.alone:
+            self._is_shedding |= any(model.log.live for model in self.user_models())
+            rows.was_linked = True
+            rows.log.storage.require_database()
+            self.accepted(rows, urgent=False)
 
     # --- models ---
 
@@ -271,6 +331,10 @@ class Node(Host[Link]):
         self.durability.accepted(model, urgent=urgent)
 
     def _notify_links(self, model: Scuttlebutt) -> None:
+        if self._is_shedding and (self.durability.relays_unsaved or self.durability.has_database):
+            self._is_shedding = False
+            for link in self.links.values():
+                link.wake()
         for link in self.links.values():
             link.exchange.model_changed(model)
         self.queries.clocks_rose()
@@ -333,8 +397,7 @@ class Node(Host[Link]):
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
             self.capacity.is_stale = True
         self.failure_detector.maintain(now)
-        slots = [model for model in self._slot_models() if not model.is_system]
-        for model in self.cleanup.maintain(slots, links, now, alone=self.alone):
+        for model in self.cleanup.maintain(self.models.values(), links, now, alone=self.alone):
             self.accepted(model, urgent=False)
         if self.queries.is_waiting:
             self.waiters.wake()  # callers may have to repeat their queries
@@ -361,13 +424,14 @@ class Node(Host[Link]):
 
     @property
     def holds_back(self) -> bool:
-        return self.time.ahead_ms > 0
+        return self.time.ahead_ms > 0 or self._is_shedding
 
     def check_clock(self, now: Instant, steady_s: float) -> None:
         """Check whether the wall clock was set, and adjust to it.
 
         Call this often, and before expired keys are removed.
         """
+        self.check_resumed(now)
         asleep_s = steady_s - now.mono_s  # the monotonic clock stops while a machine sleeps
         if asleep_s - self._asleep_s >= SLEPT_S:
             self.members.slept_ms = now.wall_ms
@@ -377,8 +441,6 @@ class Node(Host[Link]):
         self.expiry.follow_clock(now.wall_ms, jump_ms, is_linked=bool(self.links))
         if not jump_ms:
             return
-        # The machine may have been reset to a snapshot while it ran.
-        self._rollbacks.begin(now.wall_ms)
         self._announce(now.wall_ms)  # with the trusted time, before anything is hidden
 
     def _has_own_clock(self, link: Link) -> bool:
@@ -393,15 +455,33 @@ class Node(Host[Link]):
 
     # --- new lives: this node goes on under another source ---
 
+    def check_resumed(self, now: Instant) -> None:
+        """Begin a new life if the wall clock has jumped forward. Call this before each write.
+
+        The machine may have been set back to a snapshot with its memory, and nothing else shows it.
+        """
+        offset_ms = now.wall_ms - now.mono_s * 1000
+        has_jumped = offset_ms - self._offset_ms >= JUMP_MS
+        self._offset_ms = offset_ms
+        if has_jumped:
+            self._begin_life(now.wall_ms)
+
+    def _begin_life(self, wall_ms: int) -> None:
+        """Continue as a new source, since the present one may have written more than is here."""
+        self.durability.lives.note_end(self.author.source, self.models)
+        self.author.renew()
+        self._announce(wall_ms)
+
     def _take_back(self, now: Instant) -> None:
         """Write updates again, in a new life, if their timestamps are too far ahead for peers."""
         limit = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
         models = list(self.models.values())
+        self.durability.lives.note_end(self.author.source, self.models)
+        self.replaced.joins.clear()  # they start again on new links
         report, changed, discarded, given_up = take_back(
             models, self.author, now.wall_ms, limit, self.expiry.right_after
         )
         self.expiry.note_restamped(limit)
-        self._rollbacks.begin(now.wall_ms)
         self.replaced.note_taken_back(changed, discarded, given_up)
         self.replaced.taken_back.append(report)
         self.durability.note_hlc_lowered()
@@ -414,12 +494,10 @@ class Node(Host[Link]):
         self._announce(now.wall_ms)
         self._close_links(f"{self.settings.name} corrected its timestamps")
 
-    def note_lost_storage(self, life: int, wall_ms: int) -> None:
-        """Continue as another life and save everything again, because storage has lost its data."""
+    def note_lost_storage(self, wall_ms: int) -> None:
+        """Save everything again, because storage has lost its data."""
         self.durability.forget_saved()
-        self.author.begin_life(life)
-        self._rollbacks.begin(wall_ms)
-        self._announce(wall_ms)
+        self._begin_life(wall_ms)
 
     def change_id(self, node_id: NodeId, wall_ms: int) -> None:
         """Continue under another id, because a live node has this one. All links start again."""
@@ -427,7 +505,6 @@ class Node(Host[Link]):
         self.duplicate_id = ""
         self.author.node_id = node_id
         self.author.begin_life(1)
-        self._rollbacks.begin(wall_ms)
         if self.trust is not None:
             self.trust.change_key()
         self._announce(wall_ms)
@@ -439,24 +516,19 @@ class Node(Host[Link]):
             self.durability.storage.wake()
             self.maintenance.wake()
 
-    def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
-        own_source = self.author.source
-        if not self._rollbacks.is_forgotten(model, times.get(own_source, 0)):
+    def peer_clock(self, link: Link, model: Scuttlebutt, clock: Clock, now: Instant) -> None:
+        source = self.author.source
+        if clock[source] <= model.clock[source]:
             return
-        # The peer's times are not trusted beyond the allowed skew (I9).
-        max_time = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
-        lowered_models = self._rollbacks.give_up(times, now.wall_ms, max_time)
-        for lowered in lowered_models:
-            self.accepted(lowered, urgent=False)
+        self._begin_life(now.wall_ms)
         self.notices.warn(
-            f"a peer has newer updates of {source_text(own_source)} than this node "
-            f"(state restored or lost?): continuing as {source_text(self.author.source)}"
+            f"a peer has newer updates of {source_text(source)} than this node (was this machine "
+            f"set back to a snapshot?): continuing as {source_text(self.author.source)}"
         )
-        self._announce(now.wall_ms)
-        # The links stay open: a peer's message ends no other link (I8).
-        for link in tuple(self.links.values()):
-            for lowered in lowered_models:
-                link.exchange.restart(lowered)
+        # The peer's clock may cover what this node has written since the snapshot.
+        for written in self.user_models():
+            if written.clock[source]:
+                link.exchange.start_repair(written.name)
 
     # --- members ---
 
@@ -481,7 +553,8 @@ class Node(Host[Link]):
     def hello(self, now: Instant) -> Hello:
         settings = self.settings
         node_id = self.author.node_id
-        features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, *((TLS,) if self.trust else ()))
+        tls = (TLS,) if self.trust else ()
+        features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, JOINS, *tls)
         return Hello(
             *PROTOCOL, settings.cluster, node_id, settings.incarnation, settings.name,
             self.addresses.best, __version__, now.wall_ms, features, settings.began_ms,
@@ -509,8 +582,9 @@ class Node(Host[Link]):
         if self._has_own_clock(link):  # its HELLO has confirmed our time
             self.expiry.move_ends(now.wall_ms)
         self.expiry.note_link()
+        if self._is_newcomer:
+            self._shed_deletions()
         self.links[peer.node_id] = link
-        self.alone = False
         self.members.names.setdefault(peer.node_id, peer.name)
         # If it was shut down, its new row may never arrive.
         self.members.stopped.pop(peer.node_id, None)
@@ -570,16 +644,8 @@ class Node(Host[Link]):
             )
         return model
 
-    def cluster_size(self, model: Scuttlebutt) -> int:
-        """Return the number of members whose clocks cover `model.floor`.
-
-        They were counted when the floor last rose. When two clusters meet, each node soon knows all
-        members of both, so the current number would include some that are below the floor.
-        """
-        return model.sharers if len(model.floor) else self.members.count(self.wall_ms)
-
-    def folded(self, model: Scuttlebutt) -> Times:
-        return folded_of(model, self.members.folds.get(model.name))
+    def folds_learned(self, model: Scuttlebutt) -> None:
+        self.accepted(model, urgent=False)
 
     def delta_merged(
         self, link: Link, model: Scuttlebutt, delta: Delta, received: Received
@@ -608,36 +674,31 @@ class Node(Host[Link]):
         else:
             self.queries.receive(link, message, now)
 
-    def reset(self, link: Link, model: Scuttlebutt, snapshot: Scuttlebutt, now: Instant) -> None:
-        """Replace a model by a peer's whole state. All sessions then start again, on new links.
+    def rejoin(self, link: Link, model: Scuttlebutt, theirs: Scuttlebutt, now: Instant) -> None:
+        assert isinstance(model, Slots) and isinstance(theirs, Slots) and link.peer  # noqa: PT018
+        self.flow_control.count(model.data_type, theirs.log.live)
+        if len(model.clock) or model.log.end > model.log.origin or model.log.storage.replaced:
+            steps = self._join(model, theirs, Rejoined(model.name, link.peer.name, now.wall_ms))
+            if len(list(islice(steps, JOIN_STEPS))) == JOIN_STEPS:
+                self.replaced.joins.append(steps)
+                self.maintenance.wake()
+        else:  # with nothing here, the result is the peer's state
+            self.notices.took_over(link.peer.name, model.name, theirs.log.live)
+            model.become(theirs)
+            self._restart_sessions(model)
 
-        If the model was empty, nothing that was sent about it is wrong now. Then only the sessions
-        of this model start again.
-        """
-        assert isinstance(model, Slots) and isinstance(snapshot, Slots) and link.peer  # noqa: PT018
-        is_replacing = model.log.storage.replaced
-        was_empty = not (len(model.clock) or len(model.floor) or model.log.live or is_replacing)
-        # If the previous RESET is not on disk yet, this one is dropped and repeated later.
-        if not is_replacing:
-            report = Rejoined(model.name, link.peer.name, now.wall_ms)
-            discarded = rejoin(model, snapshot, self.author, self.settings.rejoin, report)
-            self.replaced.discarded.append(discarded)
-            self.flow_control.count(model.data_type, report.taken)
-            if was_empty:
-                self.notices.took_over(report.peer, model.name, report.taken)
-            else:
-                self.replaced.resets.append(report)
-                self.replaced.resets_count += 1
-                note = self.notices.info if report.lost_nothing else self.notices.warn
-                note(report.summary)
-            if report.life:
-                self._rollbacks.begin(now.wall_ms)
-            if self.trust is not None and model is self.trust.model:
-                self.trust.restore(now.wall_ms)  # a RESET removes no statement
-            self._announce(now.wall_ms)
-            self.accepted(model)
-        if was_empty:
-            for other in tuple(self.links.values()):
-                other.exchange.restart(model)
-        else:
-            self._close_links(f"{self.settings.name} was reset and synchronizes again")
+    def _join(self, model: Slots, theirs: Slots, report: Rejoined) -> Iterator[None]:
+        for _ in join(model, theirs, report):
+            self.accepted(model, urgent=False)
+            yield
+        self.replaced.discarded.append(theirs.discard_state())
+        self.replaced.resets.append(report)
+        self.replaced.resets_count += 1
+        (self.notices.warn if report.issued_count else self.notices.info)(report.summary)
+        self._restart_sessions(model)
+
+    def _restart_sessions(self, model: Scuttlebutt) -> None:
+        """Let all peers compare their clocks with the new floor of a model."""
+        for link in self.links.values():
+            link.exchange.restart(model)
+        self.accepted(model, urgent=False)

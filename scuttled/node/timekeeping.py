@@ -23,13 +23,12 @@ from math import inf
 from typing import NamedTuple
 
 from scuttled.protocol.link import Link
-from scuttled.replica.hlc import FLOOR_MS
 from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId
 from scuttled.units import format_duration, format_names
 
 # If the difference between wall clock and steady clock changes by more than this, the clock was
 # set.
-JUMP_MS = FLOOR_MS
+JUMP_MS = 2000
 # A future that exceeds the allowed skew by less than this is left alone: it will soon be over.
 CATCH_UP_MS = 2000
 PLAUSIBLE_MS = 1_577_836_800_000  # 2020-01-01: scuttled did not exist before

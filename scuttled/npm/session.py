@@ -48,6 +48,7 @@ from scuttled.npm.translation import (
     write_line,
 )
 from scuttled.replica.change import DELETED, Slot, make_change
+from scuttled.replica.hlc import LIFE_MAX
 from scuttled.replica.slots import Slots
 from scuttled.replica.subscription import Follower
 from scuttled.replica.update import TICKS_PER_MS, Instant, life_of, parse_source, source_text
@@ -358,7 +359,7 @@ class NpmConversation:
             # A bucket has one clock for all of its parts, so the clock of one part says nothing
             # there.
             own_clock = self._model("").clock.items()
-            clock |= {source_text(source): ticks for source, ticks in own_clock if life_of(source)}
+            clock |= {source_text(s): t for s, t in own_clock if 0 < life_of(s) < LIFE_MAX}
         times = {name: to_npm_time(ticks) for name, ticks in clock.items()}
         return write_line({"id": source_text(bridge.node.author.source), "clock": times})
 

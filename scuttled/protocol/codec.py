@@ -26,6 +26,7 @@ from scuttled.protocol.messages import (
     Delta,
     ErrorMessage,
     FlowReport,
+    FoldMessage,
     Have,
     Hello,
     Join,
@@ -41,6 +42,7 @@ from scuttled.protocol.messages import (
     Tell,
 )
 from scuttled.replica.fingerprint import BUCKETS
+from scuttled.replica.folds import FOLD_SOURCES_MAX, TIME
 from scuttled.replica.update import (
     NODE_ID_BYTES,
     RECORD_BYTES_MAX,
@@ -66,6 +68,7 @@ RATE_MAX = 1e12  # updates per second; more than any machine can do
 HELLO, CLOCK, DELTA, HAVE, PING, PONG, BYE, ERROR, RESET, ASK, TELL, JOIN, PROOF = range(1, 14)
 QUERY, RESPONSE, PACE = range(14, 17)
 # 17 was DIGEST. It is sent only to peers whose HELLO lists `digests`.
+FOLD = 18
 
 # --- readers of single fields ---
 
@@ -216,6 +219,15 @@ def _records(value: object) -> list[bytes]:
     return value
 
 
+def _fold(value: object) -> bytes:
+    sizes = range(TIME.size, FOLD_SOURCES_MAX * TIME.size + 1, TIME.size)
+    if not isinstance(value, bytes) or len(value) not in sizes:
+        raise _unexpected(value, f"a list of 1 to {FOLD_SOURCES_MAX} sources with their times")
+    if not all(0 < time <= TIMESTAMP_MAX for _, time in TIME.iter_unpack(value)):
+        raise _unexpected(value, "a list of sources with valid times")
+    return value
+
+
 def _sums(value: object) -> list[int]:
     sums: list[int] = _list(_hash, BUCKETS)(value)
     if len(sums) not in (0, BUCKETS):
@@ -257,7 +269,7 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
         ClockMessage,
         (
             _label, _label, _times, _times, _number, _number, _number, _flag, _flag,
-            bool, bool, _times,
+            bool, bool, _times, _list(checked_source, FRAME_BYTES_MAX, tuple),
         ),
     ),
     DELTA: (Delta, (_label, _number, _runs, _number, _optional(_times), _flag)),
@@ -274,11 +286,12 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
     QUERY: (Query, (_bytes8, _number, _number, _map(_label, _times), _map(_label, _bytes8))),
     RESPONSE: (Response, (_bytes8, _number, _map(_node_id, _reply))),
     PACE: (PaceMessage, (_flag,)),
+    FOLD: (FoldMessage, (_label, _list(_fold, FRAME_BYTES_MAX))),
 }  # fmt: skip
 _TYPES = {factory: kind for kind, (factory, _) in _MESSAGES.items()}
 _READERS = {kind: _fields(factory, *readers) for kind, (factory, readers) in _MESSAGES.items()}
-# How many fields at the end are left out if the last one is empty. Older releases do not know them.
-_OPTIONAL_FIELDS: dict[type, int] = {ClockMessage: 3, Ping: 1, Pong: 1}
+# How many fields at the end are left out if all of them are empty. Older releases do not know them.
+_OPTIONAL_FIELDS: dict[type, int] = {ClockMessage: 4, Ping: 1, Pong: 1}
 
 _pack = msgpack.Packer(autoreset=True).pack
 
@@ -289,7 +302,7 @@ def encode(message: Message) -> bytes:
     fields: list[Any] = [_TYPES[kind], *message]
     if kind is Delta or kind is Reset:
         fields[3] = [*chain.from_iterable(fields[3])]  # source, records, source, records ...
-    elif kind in _OPTIONAL_FIELDS and not fields[-1]:
+    elif kind in _OPTIONAL_FIELDS and not any(fields[-_OPTIONAL_FIELDS[kind] :]):
         del fields[-_OPTIONAL_FIELDS[kind] :]
     body: bytes = _pack(fields)
     assert len(body) <= FRAME_BYTES_MAX, f"made a frame of {len(body)} bytes"

@@ -42,17 +42,18 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Any
 
-from scuttled.errors import RemoteProtocolError
+from scuttled.errors import RemoteProtocolError, TooManySources
 from scuttled.protocol import codec
 from scuttled.protocol.handshake import Refusal
 from scuttled.protocol.host import Host
 from scuttled.protocol.messages import (
-    FOLDED,
+    JOINS,
     LAZY,
     ClockMessage,
     Code,
     Delta,
     ErrorMessage,
+    FoldMessage,
     Have,
     Hello,
     PaceMessage,
@@ -66,6 +67,8 @@ from scuttled.replica.update import Instant
 FUTURE_RETRY_S = 0.5
 # Models that may end on one link: as many as both ends can have together.
 STOPPED_MAX = 2 * 1024
+
+UNFOLDED = "an earlier release can't abbreviate them: upgrade it"
 
 # Acknowledgements are collected for at most HAVE_DELAY_S seconds or HAVE_BYTES of data. They are
 # sent at multiples of HAVE_STEP_S, so that all links of a node send theirs in one turn.
@@ -178,7 +181,7 @@ class Exchange:
     def is_below(self, limit: int) -> bool:
         """Return whether the peer has reported clocks, and none beyond the timestamp `limit`."""
         clocks = [session.confirmed for session in self.sessions.values() if session.their_clock]
-        return bool(clocks) and all(time <= limit for clock in clocks for time in clock.values())
+        return bool(clocks) and all(time <= limit for clock in clocks for _, time in clock.items())
 
     def shares(self, name: str) -> bool:
         """Return whether one end has announced the model to the other, and neither refused it."""
@@ -201,7 +204,7 @@ class Exchange:
             if self.link.up and model.name not in self.stopped:
                 self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
             return
-        if session.cursor < model.log.origin:
+        if session.joins != model.joins:
             self.restart(model)
         self._schedule_updates(session)
         if not self.eager:
@@ -216,7 +219,7 @@ class Exchange:
             self._schedule_clock(session, self.link.received_at.mono_s)
 
     def restart(self, model: Scuttlebutt) -> None:
-        """Restart the session of `model`, whose state was replaced. The link stays up."""
+        """Restart the session of `model`, whose floor has risen by a join. The link stays up."""
         if (session := self.sessions.get(model.name)) is not None:
             session.invalidate()
             self._ask_for_updates(session, self.link.received_at.mono_s)
@@ -237,7 +240,11 @@ class Exchange:
     # --- starting and ending models ---
 
     def _new_session(self, model: Scuttlebutt) -> Session:
-        session = Session(model, self.host.max_skew_ms, sends=self.link.sends)
+        link = self.link
+        session = Session(
+            model, self.host.max_skew_ms,
+            sends=link.sends, receives=link.receives, peer_joins=link.supports(JOINS),
+        )  # fmt: skip
         self.sessions[model.name] = session
         return session
 
@@ -254,16 +261,31 @@ class Exchange:
         except Refusal as refusal:
             self.refuse_model(name, refusal.reason, refusal.message)
             return
-        now = self.link.received_at
-        self.host.peer_clock(model, message.times, now)
         session = self.sessions.get(name) or self._new_session(model)
         session.receive_clock(message)
+        self._follow_peer_clock(session)
+        self.link.moved_s = self.link.received_at.mono_s
+        if session.our_clock is None:
+            self._ask_for_updates(session, self.link.moved_s)
+
+    def receive_folds(self, message: FoldMessage) -> None:
+        """Add the peer's folds to a model, which may open its session."""
+        if (session := self.sessions.get(message.model)) is not None:
+            was_complete = session.has_their_folds
+            try:
+                session.receive_folds(message)
+            finally:
+                self.host.folds_learned(session.model)
+            session.moved_s = self.link.received_at.mono_s
+            if not was_complete:
+                self._follow_peer_clock(session)
+
+    def _follow_peer_clock(self, session: Session) -> None:
+        """Do what follows from the peer's CLOCK, as far as its folds are known."""
+        self.host.peer_clock(self.link, session.model, session.confirmed, self.link.received_at)
         if session.complete:
             self._send_held_clocks(session)
         self._schedule_updates(session)
-        self.link.moved_s = now.mono_s
-        if session.our_clock is None:
-            self._ask_for_updates(session, now.mono_s)
 
     def refuse_model(self, name: str, code: Code, message: str) -> None:
         """End the model on this link, and send the peer the code and the reason."""
@@ -311,6 +333,7 @@ class Exchange:
         self._note_received(session, delta, now)
         if session.complete and not was_complete:
             self._send_held_clocks(session)
+            self._schedule_updates(session)
         if received.end > received.start:
             self._duplicates = 0
             self.make_eager()
@@ -326,7 +349,7 @@ class Exchange:
             snapshot = session.receive_reset(message, now)
             self._note_received(session, message, now)
             if snapshot is not None:
-                self.host.reset(self.link, session.model, snapshot, now)
+                self.host.rejoin(self.link, session.model, snapshot, now)
             elif session.receipts.due:
                 self._schedule_have(session)
 
@@ -463,6 +486,9 @@ class Exchange:
 
     def _schedule_updates(self, session: Session) -> None:
         """Schedule the updates of a session: now or, if the link is lazy, after a delay."""
+        if session.owes_folds or session.clock_due:
+            self._active[session.model.name] = session
+            self.link.wake()
         if not self.eager:
             session.skip_known()
         if not session.behind:
@@ -514,44 +540,57 @@ class Exchange:
             self._priority_messages.clear()
         haves_due = self._are_haves_due(now.mono_s)
         for name, session in list(self._active.items()):
-            if session.clock_due and not self.host.holds_back:
-                frames.append(codec.encode(self._start_round(session, now)))
-            if session.receipts.due and (haves_due or session.receipts.is_urgent):
-                if (have := session.receipts.next(session.round)) is not None:
-                    frames.append(codec.encode(have))
-                if haves_due:
-                    self._ack_s = inf
-                    self._acked_bytes = self.link.bytes_in
-            if session.send_s != -inf or session.flight.paused(now.mono_s):
-                continue
-            if budget <= 0:
-                self.link.wake()
-                continue
-            delta = session.next_delta(budget, now)
-            if delta is not None:
-                frames.append(codec.encode(delta))
-                budget -= len(frames[-1])
-                self.link.moved_s = now.mono_s
-                for _, records in delta.runs:
-                    self.link.updates_out += len(records)
-            if session.behind:
-                # A model that has more to send goes to the end of the queue. The next draw begins
-                # with the others, which would get only a few bytes of this one.
-                self._active[name] = self._active.pop(name)
-                budget = 0
-                self.link.wake()
-            else:
-                session.send_s = inf
+            try:
+                budget = self._draw_session(session, frames, now, budget, haves_due=haves_due)
+            except TooManySources as error:
+                self.refuse_model(name, Code.SOURCES, f"{error.message}; {UNFOLDED}")
         return frames
 
+    def _draw_session(
+        self, session: Session, frames: list[bytes], now: Instant, budget: int, *, haves_due: bool
+    ) -> int:
+        """Append the frames of one session. Returns what is left of `budget`."""
+        if session.clock_due and not self.host.holds_back:
+            frames.append(codec.encode(self._start_round(session, now)))
+        if session.owes_folds:
+            if budget > 0 and (folds := session.next_folds(budget)) is not None:
+                frames.append(codec.encode(folds))
+                budget -= len(frames[-1])
+            if session.owes_folds:
+                self.link.wake()
+                return 0
+        if session.receipts.due and (haves_due or session.receipts.is_urgent):
+            if (have := session.next_have()) is not None:
+                frames.append(codec.encode(have))
+            if haves_due:
+                self._ack_s = inf
+                self._acked_bytes = self.link.bytes_in
+        if session.send_s != -inf or session.flight.paused(now.mono_s):
+            return budget
+        if budget <= 0:
+            self.link.wake()
+            return budget
+        delta = session.next_delta(budget, now)
+        if delta is not None:
+            frames.append(codec.encode(delta))
+            budget -= len(frames[-1])
+            self.link.moved_s = now.mono_s
+            for _, records in delta.runs:
+                self.link.updates_out += len(records)
+        if not session.behind:
+            session.send_s = inf
+            return budget
+        # A model that has more to send goes to the end of the queue. The next draw begins with the
+        # others, which would get only a few bytes of this one.
+        name = session.model.name
+        self._active[name] = self._active.pop(name)
+        self.link.wake()
+        return 0
+
     def _start_round(self, session: Session, now: Instant) -> ClockMessage:
-        model = session.model
-        clock = session.start_round(
-            members=self.host.cluster_size(model),
-            whole=session.repair_due,
-            folded=self.host.folded(model) if self.link.supports(FOLDED) else None,
-        )
+        whole = session.repair_due
         session.clock_due = session.repair_due = False
+        clock = session.start_round(whole=whole)
         session.moved_s = self.link.moved_s = now.mono_s
         if session.complete:
             self._send_held_clocks(session)
@@ -617,11 +656,11 @@ class Exchange:
     def hash_clocks(self) -> bytes:
         """Return eight bytes that are equal if the names and clocks of all models are.
 
-        Returns b"" if the clocks need not be equal: while an update is refused, and on links that
-        carry updates one way only.
+        Returns b"" if the clocks need not be equal: while an update is refused, on links that carry
+        updates one way only, and with earlier releases, which shorten clocks in another way.
         """
         is_refused = any(session.refused for session in self._active.values())
-        if not (self.link.sends and self.link.receives) or is_refused:
+        if not (self.link.sends and self.link.receives and self.link.supports(JOINS)) or is_refused:
             return b""
         models = [session.model for session in self.sessions.values() if session.open]
         total = sum(int.from_bytes(model.clock_hash()) for model in models)

@@ -15,7 +15,9 @@ from typing import Literal, NamedTuple
 
 from scuttled.errors import RemoteProtocolError, ScuttledError
 from scuttled.protocol.messages import ClockMessage, Code, Hello
+from scuttled.replica.folds import NO_FOLDS, Folds
 from scuttled.replica.update import NodeId, Source
+from scuttled.replica.version_vector import Clock
 
 # --- what the stream proves ---
 
@@ -177,37 +179,35 @@ def _describe_duplicate(first: Hello, second: Hello) -> str:
     )
 
 
-def lies_below(clock: ClockMessage, other: ClockMessage) -> bool:
+def lies_below(clock: ClockMessage, other: ClockMessage, folds: Folds) -> bool:
     """Return whether the sender of `clock` may hold entries whose deletion the other end forgot."""
-    times = clock.times
-    folded = clock.folded
-    return any(
-        times.get(source, 0) < time and folded.get(source, 0) < time
-        for source, time in other.floor.items()
-    )
+    covered = Clock(clock.times, folds)
+    covered.merge(clock.folded.items())
+    return not covered.covers_all(other.floor.items())
 
 
-def check_floor(times: dict[Source, int], floor: dict[Source, int], model: str) -> None:
+def check_floor(clock: Clock, floor: dict[Source, int], model: str) -> None:
     """Raise RemoteProtocolError if a clock does not cover the floor of its own state.
 
-    A node that took over such a state would lie below its own floor, and so would every node that
+    A node that joined such a state would lie below its own floor, and so would every node that
     takes it from there. Each of them would wait for the other's RESET for ever.
     """
-    if any(times.get(source, 0) < time for source, time in floor.items()):
+    if not clock.covers_all(floor.items()):
         raise RemoteProtocolError(
             f"invalid RESET of model '{model}': its clock is below its own floor"
         )
 
 
-def resetting_end(ours: ClockMessage, theirs: ClockMessage) -> Literal["us", "peer"] | None:
-    """Return which end has to take over the other's state, if any. Both ends agree on it.
+def rejoining_end(
+    ours: ClockMessage, theirs: ClockMessage, folds: Folds = NO_FOLDS
+) -> Literal["us", "peer"] | None:
+    """Return which end has to join the other's state, if any. Both ends agree on it.
 
-    It is the end below the other's floor. If each lies below the other's, two clusters meet. Then
-    the one with fewer members resets; at a tie the one with fewer updates; then the one with the
-    lesser floor.
+    It is the end below the other's floor. If each lies below the other's, the smaller state goes
+    first, and the other end follows in the next round.
     """
-    we_are_below = lies_below(ours, theirs)
-    peer_is_below = lies_below(theirs, ours)
+    we_are_below = lies_below(ours, theirs, folds)
+    peer_is_below = lies_below(theirs, ours, folds)
     if we_are_below and peer_is_below:  # their floors differ: no end lies below its own floor
         we_are_below = _cluster_rank(ours) < _cluster_rank(theirs)
     if we_are_below:
@@ -216,11 +216,7 @@ def resetting_end(ours: ClockMessage, theirs: ClockMessage) -> Literal["us", "pe
 
 
 def _cluster_rank(clock: ClockMessage) -> tuple[int, int, list[tuple[int, Source]]]:
-    """Return the key by which two clusters are compared.
-
-    It depends on the state, not on the node. If it were the node's id, two states could replace
-    each other round a ring of nodes for ever.
-    """
+    """Return the key by which two states are compared, as all releases compute it."""
     floor = sorted(((time, source) for source, time in clock.floor.items()), reverse=True)
     return clock.members, clock.size, floor
 

@@ -1,7 +1,7 @@
 """The interface through which a link uses its node."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Generic, NamedTuple, TypeVar
 
@@ -9,7 +9,8 @@ from scuttled.protocol.flow_control import FlowControl
 from scuttled.protocol.handshake import Channel, Refusal
 from scuttled.protocol.messages import Ask, Code, Delta, Hello, Proof, Query, Response, Tell
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
-from scuttled.replica.update import Instant, NodeId, Source
+from scuttled.replica.update import Instant, NodeId
+from scuttled.replica.version_vector import Clock
 
 LinkT = TypeVar("LinkT")  # Link, which this module can't import
 
@@ -70,7 +71,7 @@ class Host(ABC, Generic[LinkT]):
 
     @property
     def holds_back(self) -> bool:
-        """True while no session may begin, because this node's own updates lie in the future."""
+        """True while no session may begin, for example because own updates lie in the future."""
         return False
 
     def note_clock(self, peer: Hello | str, now: Instant) -> None:
@@ -98,7 +99,7 @@ class Host(ABC, Generic[LinkT]):
         """Return the model that a peer names, created if it is unknown. Raise Refusal."""
 
     @abstractmethod
-    def peer_clock(self, model: Scuttlebutt, times: Mapping[Source, int], now: Instant) -> None:
+    def peer_clock(self, link: LinkT, model: Scuttlebutt, clock: Clock, now: Instant) -> None:
         """Called with the clock that a peer reports for a model.
 
         If it covers updates of this node that the node lacks, the local state was rolled back (I5).
@@ -126,16 +127,9 @@ class Host(ABC, Generic[LinkT]):
         """
 
     @abstractmethod
-    def cluster_size(self, model: Scuttlebutt) -> int:
-        """Return the number of members, this node included, that cover the floor of the model."""
-
-    def folded(self, model: Scuttlebutt) -> dict[Source, int]:
-        """Return the latest times of sources that were removed from the model's clock."""
-        return {}
+    def folds_learned(self, model: Scuttlebutt) -> None:
+        """Called when a model has new folds, which have to be saved and passed on."""
 
     @abstractmethod
-    def reset(self, link: LinkT, model: Scuttlebutt, snapshot: Scuttlebutt, now: Instant) -> None:
-        """Replace `model` by `snapshot`, the complete state of a peer.
-
-        All links end, unless this node held nothing of the model.
-        """
+    def rejoin(self, link: LinkT, model: Scuttlebutt, theirs: Scuttlebutt, now: Instant) -> None:
+        """Join `theirs`, the complete state of a peer, into `model`. That may end later."""

@@ -55,6 +55,7 @@ from scuttled.protocol.messages import (
     Delta,
     ErrorMessage,
     FlowReport,
+    FoldMessage,
     Have,
     Hello,
     Join,
@@ -395,6 +396,8 @@ class Link(LinkState):
                 self.exchange.receive_pace(eager)
             case ClockMessage():
                 self.exchange.receive_clock(message)
+            case FoldMessage():
+                self.exchange.receive_folds(message)
             case Ping():
                 self._receive_ping(message, now)
             case Pong():

@@ -33,6 +33,7 @@ TRIAL = "trial"  # this link was chosen at random, and ends soon unless it bring
 WANTED = "wanted"  # this link is configured at the sender
 NEEDED = "needed"  # the sender received Code.FULL here before, and finds no other peer
 LAZY = "lazy"  # knows PACE
+JOINS = "joins"  # joins a RESET with its own state instead of replacing that, and knows FOLD
 
 
 class Code(IntEnum):
@@ -48,7 +49,7 @@ class Code(IntEnum):
     DUPLICATE = 8  # there are two links between the same nodes
     LEAVING = 9  # the node stops or leaves the cluster
     MODELS = 10  # more models than allowed (ends this model only)
-    AFRESH = 11  # a model was reset: dial again, so that all sessions restart
+    AFRESH = 11  # what was sent is no longer true: dial again, so that all sessions restart
     SOURCES = 12  # more sources than a clock can have (ends this model only)
     DONE = 13  # both ends have everything, and wanted no more; for peers that know it
     KEY = 14  # the other end's key is not allowed: unknown, or another node's
@@ -115,8 +116,8 @@ class ClockMessage(NamedTuple):
     times: dict[Source, int]
     floor: dict[Source, int]  # a receiver that lies below it has to rejoin, by a RESET
     round: int  # counts the starts on this link; a DELTA names the one it belongs to
-    # When two clusters meet, the smaller one resets: the one with fewer members that had everything
-    # below the floor when it last rose or, at a tie, with fewer updates.
+    # If each end lies below the other's floor, the one with fewer `members` rejoins first or, at a
+    # tie, the one with fewer updates. Only earlier releases send more than 1.
     members: int = 1
     size: int = 0  # number of updates held
     again: bool = False  # the session is restarted: answer with a current CLOCK
@@ -125,9 +126,20 @@ class ClockMessage(NamedTuple):
     # sends them to this one.
     news_only: bool = False
     rest: bool = False
-    # Latest times of sources that the clock covered and that are gone from `times` (see
-    # membership/cleanup).
+    # Entries that an earlier release has removed from `times`, and that its clock still covers.
     folded: dict[Source, int] = {}  # noqa: RUF012
+    # `Folds.summary` of the sender. The session opens once the receiver has these folds, too.
+    folds: tuple[Source, ...] = ()
+
+
+class FoldMessage(NamedTuple):
+    """Lists of folds that the receiver may lack (see replica/folds).
+
+    They precede each DELTA, RESET and HAVE that uses their names.
+    """
+
+    model: str
+    lists: list[bytes]
 
 
 class Delta(NamedTuple):
@@ -166,8 +178,8 @@ class Delta(NamedTuple):
 class Reset(NamedTuple):
     """A part of the whole state of a model, for a peer that lies below our floor.
 
-    The peer gathers the parts. The last one carries clock and floor; the peer then replaces its own
-    state in one step.
+    The peer gathers the parts. The last one carries clock and floor; the peer then joins that state
+    with its own.
     """
 
     model: str
@@ -313,6 +325,7 @@ Message = (
     | Join
     | Proof
     | ClockMessage
+    | FoldMessage
     | Delta
     | Reset
     | Have

@@ -33,10 +33,17 @@ outranks. The session restarts once the refused update is acceptable.
 explains how this paces the sender.
 
 *Forgotten deletions.* If one end lies below the other's floor (see handshake), a snapshot replaces
-the exchange of DELTAs: one end sends its whole state in RESETs, the other gathers it. `confirmed`
-is what the peer itself reported on this connection as covered by its clock. Everything it sends
-later is consistent with that, so this node may forget deletions that `confirmed` covers while the
-session continues.
+the exchange of DELTAs: one end sends its whole state in RESETs, the other gathers it and joins it
+with its own (replica/rejoin). `confirmed` is what the peer itself reported on this connection as
+covered by its clock. Everything it sends later is consistent with that, so this node may forget
+deletions that `confirmed` covers while the session continues.
+
+*Folds.* Each end sends the lists of all folds that the other one lacks, before anything else. Once
+it has the peer's, both read the two CLOCKs alike, and the session opens.
+
+*Earlier releases* know no folds, so they get every clock in full. And a RESET replaces their state.
+So this node first *fetches* their updates, in a round in which it shows no floor and sends nothing.
+The state that then replaces theirs includes it.
 
 References: docs/protocol.md; van Renesse et al. 2008, section 3.
 """
@@ -45,9 +52,10 @@ from collections.abc import Iterable
 from enum import Enum
 from math import inf
 
-from scuttled.protocol.handshake import check_floor, resetting_end
-from scuttled.protocol.messages import ClockMessage, Delta, Have, Reset
+from scuttled.protocol.handshake import check_floor, rejoining_end
+from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage, Have, Reset
 from scuttled.protocol.progress import Flight, Receipts
+from scuttled.replica.folds import NO_FOLDS
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.sources import SOURCES_MAX, check_sources, check_together
 from scuttled.replica.update import (
@@ -60,6 +68,7 @@ from scuttled.replica.update import (
     stamp,
     timestamp_of,
 )
+from scuttled.replica.version_vector import Clock
 
 # A session that has received nothing for this long is no longer expected to catch this node up.
 CATCH_UP_IDLE_S = 1.0
@@ -69,8 +78,6 @@ SKIPS_MAX = 256
 RECORD_OVERHEAD = 3
 # Log entries examined in one draw, so that other sessions and links are not delayed.
 SCAN_ENTRIES_MAX = 16_384
-# Sources in one commit, so that it fits in a frame. A longer commit is split.
-COMMIT_SOURCES_MAX = 20_000
 
 Runs = dict[Source, list[bytes]]
 
@@ -78,7 +85,7 @@ Runs = dict[Source, list[bytes]]
 class State(Enum):
     """What a session does. Both ends derive it from the same two CLOCKs, so they agree."""
 
-    # The latest CLOCK of one end is missing, or our state was replaced since. Nothing is sent.
+    # A CLOCK or a fold is missing, or our CLOCK is outdated by a join. No updates are sent.
     WAITING = "waiting"
     # Neither end lies below the other's floor, so DELTAs go both ways.
     STREAMING = "streaming"
@@ -86,19 +93,45 @@ class State(Enum):
     SENDING_SNAPSHOT = "sending a snapshot"
     # The peer was sent all of it, clock and floor included. It restarts the session.
     SENT_SNAPSHOT = "sent a snapshot"
-    # This end lies below the peer's floor, and gathers the peer's state in `staging`.
+    # This end lies below the peer's floor, and gathers the peer's state in `staging`. It stays
+    # in this state until it has joined it.
     RECEIVING_SNAPSHOT = "receiving a snapshot"
+
+
+class Fetch(Enum):
+    """How far this node is in protecting a peer whose state a RESET replaces."""
+
+    NONE = "none"
+    DUE = "due"  # our next round fetches the peer's updates
+    RUNNING = "running"  # this round does
+    DONE = "done"  # the next comparison of CLOCKs may lead to a RESET
 
 
 class Session:
     """Replication of one model over one link. Both ends run the same code, and it does no I/O."""
 
-    def __init__(self, model: Scuttlebutt, max_skew_ms: int, *, sends: bool = True) -> None:
+    def __init__(
+        self,
+        model: Scuttlebutt,
+        max_skew_ms: int,
+        *,
+        sends: bool = True,
+        receives: bool = True,
+        peer_joins: bool = True,
+    ) -> None:
+        """`peer_joins` is False if the peer is an earlier release."""
         self.model = model
         # How far ahead of the wall clock an update may be stamped. It may change at any time.
         self.max_skew_ms = max_skew_ms
-        self.sends = sends
+        self._may_send = sends
+        self._receives = receives
+        self._peer_joins = peer_joins
         self.state = State.WAITING
+        self._fetch = Fetch.NONE
+        # `model.joins` when the session was last invalidated.
+        self.joins = model.joins
+        # True while our latest CLOCK lacks a floor that the peer has to know.
+        self._is_outdated = False
         # The latest CLOCK of each end, from which the state is derived. Ours is None until the
         # first one is sent, and while the peer waits for an answer to a restart. The peer's is None
         # until it arrives, and while we wait for such an answer.
@@ -109,15 +142,15 @@ class Session:
 
         # Round of the peer's latest CLOCK. Our DELTAs carry it.
         self._their_round = 0
-        # Next position to read. The peer has, or was sent, every entry below it. It is below the
-        # beginning of the log only if our state was replaced since.
+        # Next position to read. The peer has, or was sent, every entry below it.
         self.cursor = model.log.origin
         # The clock of the peer, raised by our commits. Updates that it covers are not sent.
-        self.theirs: dict[Source, Stamp] = {}
+        self.theirs = Clock(folds=model.folds)
         # The clock that the peer itself reported on this link, by CLOCK, commit or HAVE.
-        self.confirmed: dict[Source, int] = {}
-        # Revision of `model.folded` up to which its sources were dropped from the two clocks above.
-        self._folded_revision = model.folded.revision
+        self.confirmed = Clock(folds=model.folds)
+        # The peer has the model's folds below this index, and those with these names.
+        self._folds_sent = 0
+        self._their_folds: set[Source] = set()
         # Stretches [start, stop) not to send: ascending, disjoint, above the cursor, maybe empty.
         self._skips: list[tuple[int, int]] = []
         # Revision of our clock up to which the peer knows every entry.
@@ -130,7 +163,7 @@ class Session:
 
         # Round of our latest CLOCK. Only a commit of this round is applied.
         self.round = 0
-        # DELTAs of rounds up to this one are dropped: they were meant for a replaced state.
+        # DELTAs of rounds up to this one are dropped: they were meant for the state before a join.
         self._void_rounds = 0
         # For each source with refused updates, the stamp that must be acceptable before they are
         # requested again: they are stamped too far ahead (I9), or not verified (I4). While it is
@@ -159,18 +192,11 @@ class Session:
 
     # --- starting ---
 
-    def start_round(
-        self,
-        *,
-        members: int = 1,
-        whole: bool = False,
-        folded: dict[Source, int] | None = None,
-    ) -> ClockMessage:
+    def start_round(self, *, whole: bool = False) -> ClockMessage:
         """Return the CLOCK that starts this session or restarts it.
 
-        `members` is the number of members that cover our floor. It decides who resets when two
-        clusters meet. `whole` asks the peer for everything it holds, whatever our clock covers.
-        `folded` holds the latest times of sources that left our clock.
+        `whole` asks the peer for everything it holds, whatever our clock covers. Raises
+        TooManySources if the peer knows no folds, and the clock is too long without them.
         """
         is_restart = self.our_clock is not None
         if is_restart:
@@ -183,14 +209,27 @@ class Session:
         self.unverified_reasons.clear()
         self.receipts.clear()
         model = self.model
-        # A peer that receives no updates from us must not take over our state, either.
-        floor = model.floor.copy_times() if self.sends else {}
+        self._is_outdated = False
+        if self._fetch is Fetch.DUE:
+            self._fetch = Fetch.RUNNING
+        # A peer that receives no updates from us must not receive our whole state, either.
+        floor = self._for_peer(model.floor.copy_times()) if self.sends else {}
         self.our_clock = ClockMessage(
-            model.name, model.data_type, model.clock.copy_times(), floor,
-            self.round, members, model.log.live, is_restart, whole, folded=folded or {},
+            model.name, model.data_type, self._for_peer(model.clock.copy_times()), floor,
+            self.round, 1, model.log.live, is_restart, whole,
+            folds=tuple(model.folds.summary()) if self._peer_joins else (),
         )  # fmt: skip
         self._derive_state()
         return self.our_clock
+
+    def _for_peer(self, times: dict[Source, int]) -> dict[Source, int]:
+        """Return entries of a clock as the peer needs them. Raises TooManySources."""
+        folds = self.model.folds
+        if self._peer_joins or times.keys().isdisjoint(folds.by_name):
+            return times
+        times = Clock(times, folds).unfolded()
+        check_sources(len(times), self.model.name)
+        return times
 
     def receive_clock(self, message: ClockMessage) -> None:
         """Start or restart sending, from the clock in `message`.
@@ -209,17 +248,33 @@ class Session:
         self.their_clock = message
         self._their_round = message.round
         self._is_repair = message.whole
-        times = {} if message.whole else message.times
-        self.theirs = {source: stamp(time) for source, time in times.items()}
-        self.confirmed = dict(message.times)
+        folds = self.model.folds
+        self.theirs = Clock({} if message.whole else message.times, folds)
+        self.confirmed = Clock(message.times, folds)
+        self._their_folds |= folds.with_earlier(message.folds)
         self.cursor = self.model.log.origin
         self._committed = 0
         self._skips = []
         self.flight.clear()
         self._derive_state()
         # Fail before any update is sent: neither end could apply the other's commit.
-        if self.open:
+        if self.state is not State.WAITING:
             check_together(self.model.clock, message.times, self.model.name)
+
+    def receive_folds(self, message: FoldMessage) -> None:
+        """Add lists of folds to the model. Raises TooManySources."""
+        for packed in message.lists:
+            self._their_folds.add(self.model.learn(packed).name)
+        self.theirs.refresh()
+        self.confirmed.refresh()
+        if self.state is State.WAITING:
+            self._derive_state()
+
+    @property
+    def has_their_folds(self) -> bool:
+        """True if the peer's CLOCK is here, with all folds that it names."""
+        known = self.model.folds.by_name
+        return self.their_clock is not None and all(n in known for n in self.their_clock.folds)
 
     def _derive_state(self) -> None:
         """Compare the CLOCKs of both ends, and set the state accordingly."""
@@ -228,28 +283,52 @@ class Session:
         self.complete = False
         if self.our_clock is None or self.their_clock is None:
             return
-        match resetting_end(self.our_clock, self.their_clock):
+        if not self.has_their_folds or self._is_outdated:
+            return
+        is_protected = self._peer_joins or not self._receives or self._fetch is Fetch.DONE
+        if self._fetch is Fetch.DONE:
+            self._fetch = Fetch.NONE
+        folds = self.model.folds if self._peer_joins else NO_FOLDS
+        match rejoining_end(self.our_clock, self.their_clock, folds):
             case None:
                 self.state = State.STREAMING
                 self.complete = not (
                     self.their_clock.times if self._is_repair else self.lacks_updates()
                 )
+                self._end_fetch()
             case "us":
                 self.state = State.RECEIVING_SNAPSHOT
                 self.staging = self.model.blank()
+            case "peer" if not is_protected:
+                self._fetch = Fetch.DUE
+                self.clock_due = True
             case "peer":
                 self.state = State.SENDING_SNAPSHOT
-                # The peer discards its state, so it needs all of ours.
-                self.theirs = {}
+                # The peer takes what is absent for deleted, so it needs all that we hold.
+                self.theirs = Clock(folds=self.model.folds)
                 self._skips = []
 
+    def _end_fetch(self) -> None:
+        """Start a round with our floor, if this one has fetched all updates of the peer."""
+        if self._fetch is Fetch.RUNNING and self.complete:
+            self._fetch = Fetch.DONE
+            self.state = State.WAITING
+            self.clock_due = self._is_outdated = True
+
+    @property
+    def sends(self) -> bool:
+        """True if this end may send updates."""
+        return self._may_send and self._fetch is not Fetch.RUNNING
+
     def invalidate(self) -> None:
-        """Ignore all messages in flight until the next CLOCK, because our state was replaced.
+        """Ignore messages in flight until the next CLOCK, because a join has raised our floor.
 
         DELTAs are dropped whole, entries included: the peer may not know yet which deletions the
         new state has forgotten, and would bring the deleted keys back. It sends everything again,
         starting from our new clock.
         """
+        self.joins = self.model.joins
+        self._is_outdated = True
         self._void_rounds = self.round
         self.cursor = self.model.log.origin
         self.state = State.WAITING
@@ -270,7 +349,6 @@ class Session:
 
     def lacks_updates(self) -> bool:
         """Return whether the peer reported updates that our clock does not cover yet."""
-        self._drop_folded()
         return not self.model.clock.covers_all(self.confirmed.items())
 
     @property
@@ -280,7 +358,7 @@ class Session:
 
     @property
     def rejoining(self) -> bool:
-        """True while one end takes over the other's state. DELTAs are ignored meanwhile."""
+        """True while one end receives or joins the other's state. DELTAs are ignored meanwhile."""
         return self.state not in (State.WAITING, State.STREAMING)
 
     # --- sending ---
@@ -297,6 +375,31 @@ class Session:
         return self.state is State.SENDING_SNAPSHOT and (
             self.cursor < visible or visible == log.end
         )
+
+    @property
+    def owes_folds(self) -> bool:
+        """True if `next_folds` has to be called before anything but a CLOCK is sent."""
+        is_due = self._folds_sent < len(self.model.folds.known)
+        return is_due and self._peer_joins and bool(self._their_round)
+
+    def next_folds(self, bytes_max: int) -> FoldMessage | None:
+        """Return the next lists that the peer may lack, about `bytes_max` bytes, or None."""
+        lists = []
+        for fold in self.model.folds.known[self._folds_sent :]:
+            self._folds_sent += 1
+            if fold.name not in self._their_folds:
+                lists.append(fold.packed)
+                bytes_max -= len(fold.packed)
+                if bytes_max <= 0:
+                    break
+        return FoldMessage(self.model.name, lists) if lists else None
+
+    def next_have(self) -> Have | None:
+        """Return the next acknowledgement, or None. Raises TooManySources as `start_round` does."""
+        have = self.receipts.next(self.round)
+        if have is None or self._peer_joins:
+            return have
+        return have._replace(times=self._for_peer(have.times))
 
     def next_delta(self, bytes_max: int, now: Instant) -> Delta | Reset | None:
         """Return the next updates that the peer lacks, about `bytes_max` bytes of them.
@@ -327,7 +430,8 @@ class Session:
                 if not is_at_end:
                     return None
                 # The last part has the clock and the floor.
-                end = (model.clock.copy_times(), model.floor.copy_times())
+                times, floor = model.clock.copy_times(), model.floor.copy_times()
+                end = (self._for_peer(times), self._for_peer(floor))
                 self.state = State.SENT_SNAPSHOT
             return Reset(model.name, self._their_round, [*runs.items()], self.cursor, end)
         commit = None
@@ -351,7 +455,7 @@ class Session:
             self._take({}, stop, 0)
             if self._finish_if_at_end(stop):
                 clock = self.model.clock
-                if all(self._knows(source, time) for source, time in clock.since(self._committed)):
+                if self.theirs.covers_all(clock.since(self._committed)):
                     self._committed = clock.revision
 
     def _take(self, runs: Runs, stop: int, budget: int) -> int:
@@ -375,10 +479,11 @@ class Session:
                 self.cursor = log.skip_known(self.cursor, limit, theirs)
             piece = log.piece(self.cursor, limit)
             scanned += len(piece.records) + 1  # an empty piece is work, too
+            known = theirs.stamps(piece.sources)
             for position, record, source in zip(
                 piece.positions, piece.records, piece.sources, strict=True
             ):
-                if record is not None and record[:STAMP_BYTES] > theirs.get(source, b""):
+                if record is not None and record[:STAMP_BYTES] > known[source]:
                     cost = len(record) + RECORD_OVERHEAD
                     if size + cost > budget and (runs or not budget):
                         self.cursor = position
@@ -403,6 +508,7 @@ class Session:
             # A stretch that cannot be remembered would be sent twice.
             return 0
         piece = log.piece(start, stop)
+        known = self.theirs.stamps(piece.sources)
         start = stop
         newest = []
         size = 0
@@ -414,7 +520,7 @@ class Session:
                 budget -= len(record) + RECORD_OVERHEAD
                 if budget < 0:
                     break
-                if record[:STAMP_BYTES] > self.theirs.get(source, b""):
+                if record[:STAMP_BYTES] > known[source]:
                     size += len(record) + RECORD_OVERHEAD
                     newest.append((record, source))
             start = position
@@ -438,9 +544,6 @@ class Session:
         elif len(skips) < SKIPS_MAX:
             skips.append((start, stop))
 
-    def _knows(self, source: Source, time: int) -> bool:
-        return self.theirs.get(source, b"") >= stamp(time)
-
     def _finish_if_at_end(self, visible: int) -> bool:
         """Return whether nothing is left to send, and every entry is visible (I3).
 
@@ -456,18 +559,10 @@ class Session:
         """Return the entries of our clock that the peer's clock is not known to cover."""
         clock = self.model.clock
         theirs = self.theirs
-        commit: dict[Source, int] = {}
-        for source, time in clock.since(self._committed):
-            new_stamp = stamp(time)
-            if theirs.get(source, b"") < new_stamp:
-                if len(commit) >= COMMIT_SOURCES_MAX:
-                    # Send the rest with the next draw: `_committed` stays as it is, and `theirs`
-                    # records what this part covers.
-                    return commit
-                theirs[source] = new_stamp
-                commit[source] = time
+        commit = {s: time for s, time in clock.since(self._committed) if theirs[s] < time}
         self._committed = clock.revision
-        return commit
+        theirs.merge(commit.items())
+        return self._for_peer(commit)
 
     def receive_have(self, message: Have) -> None:
         """Note what the peer has on disk, so that it is not sent and the window moves on."""
@@ -475,34 +570,16 @@ class Session:
         if message.round == self._their_round:
             self.flight.acknowledged(message.cursor)
 
-    def _drop_folded(self) -> None:
-        """Drop folded sources from the clocks kept for the peer. Every member has their updates."""
-        folded = self.model.folded
-        if self._folded_revision != folded.revision:
-            times = list(folded.since(self._folded_revision))
-            self._folded_revision = folded.revision
-            for source, time in times:
-                if self.confirmed.get(source, 0) <= time:
-                    self.theirs.pop(source, None)
-                    self.confirmed.pop(source, None)
-
     def _merge_peer_clock(self, times: dict[Source, int]) -> None:
         """Merge `times`, which the peer reported as covered, into what is known of it.
 
         Raises TooManySources if the peer has reported more than SOURCES_MAX sources.
         """
-        self._drop_folded()
-        confirmed = self.confirmed
-        if len(confirmed) + len(times) > SOURCES_MAX:
-            check_sources(len(confirmed.keys() | times.keys()), self.model.name)
+        self.confirmed.merge(times.items())
+        check_sources(len(self.confirmed), self.model.name)
         # A peer that gets everything is sent even the updates that it reports to have.
-        theirs = {} if self.sends_all else self.theirs
-        for source, time in times.items():
-            if confirmed.get(source, 0) < time:
-                confirmed[source] = time
-            known = stamp(time)
-            if theirs.get(source, b"") < known:
-                theirs[source] = known
+        if not self.sends_all:
+            self.theirs.merge(times.items())
 
     # --- receiving ---
 
@@ -533,12 +610,13 @@ class Session:
                 knew_all = self._committed == clock.revision
                 # A forged commit could silence a source for ever, so times too far ahead are left
                 # out (I4). Lower ones in their place would look like writes that the source has
-                # lost (see node/rollback_detection).
+                # lost (see `Host.peer_clock`).
                 model.commit([entry for entry in delta.commit.items() if entry[1] <= max_time])
                 self.receipts.report_clock()
                 # The commit raised our clock only by times that the peer knows.
                 if knew_all:
                     self._committed = clock.revision
+                self._end_fetch()
         return received
 
     def receive_reset(self, message: Reset, now: Instant) -> Scuttlebutt | None:
@@ -558,7 +636,7 @@ class Session:
         if message.end is None or self.refused:
             return None
         times, floor = message.end
-        check_floor(times, floor, self.model.name)
+        check_floor(Clock(times, self.model.folds), floor, self.model.name)
         # The peer has forgotten deletions that are stamped in the future. Our floor may not cover
         # them, so the state would lack them. The peer takes them back when its clock is right (see
         # node/clock_repair).
@@ -568,7 +646,8 @@ class Session:
         entries = (*floor.items(), *times.items())
         snapshot.commit([entry for entry in entries if entry[1] <= max_time])
         snapshot.floor.merge(floor.items())
-        snapshot.sharers = self.their_clock.members if self.their_clock is not None else 1
+        if self.their_clock is not None:
+            snapshot.clock.merge(self.their_clock.folded.items())
         self.staging = None
         return snapshot
 
@@ -611,6 +690,7 @@ class Session:
             or self.receipts.pending
             or self.flight.in_flight
             or self.behind
+            or self.owes_folds
         )
 
     def bounds(self) -> dict[str, tuple[int, int]]:

@@ -23,11 +23,12 @@ npm scuttlebutt and chitchat.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from scuttled.replica.storage_cursor import Marks, Saved, StorageCursor
-from scuttled.replica.update import STAMP_BYTES, Source, Stamp, stamp
+from scuttled.replica.update import SOURCE_BYTES, STAMP_BYTES, Source, Stamp, timestamp_of
+from scuttled.replica.version_vector import Clock
 
 SEGMENT_ENTRIES = 4096
 STAMPS_MAX = 16  # with more sources, the table of newest stamps costs more than it saves
@@ -122,7 +123,7 @@ class Segment:
         self.newest_stamps = self.newest()
         self.hashes = None
 
-    def known_to(self, peer: Mapping[Source, Stamp]) -> bool:
+    def known_to(self, peer: Clock) -> bool:
         """Return True if a peer whose clock is `peer` has all entries of this full segment.
 
         May also return False for such a peer: if the segment has too many sources, or if its newest
@@ -130,7 +131,7 @@ class Segment:
         """
         if not self.newest_stamps:
             return self.live == 0
-        return all(peer.get(source, b"") >= latest for source, latest in self.newest_stamps.items())
+        return peer.covers_all((s, timestamp_of(last)) for s, last in self.newest_stamps.items())
 
     def newest(self) -> dict[Source, Stamp]:
         """Return the newest stamp of each source, or {} if there are more than STAMPS_MAX.
@@ -193,6 +194,12 @@ class ArrivalLog:
         """The position of the first segment. It is far from 0 after a RESET."""
         return self.segments[0].first
 
+    @property
+    def used_end(self) -> int:
+        """The position behind the last entry or forgotten deletion. A start skips some after it."""
+        last = next((segment.end for segment in reversed(self.segments) if segment.records), 0)
+        return max(last, self.forgotten + 1)
+
     # --- adding entries and making holes ---
 
     def append(self, record: bytes, source: Source) -> int:
@@ -229,6 +236,13 @@ class ArrivalLog:
     def forget(self, position: int) -> None:
         """Record that the hole at `position` was a collected tombstone: no update replaces it."""
         self.forgotten = max(self.forgotten, position)
+
+    def forget_all(self) -> None:
+        """Make every reader start over, since entries that it may have read were removed."""
+        self.forgotten = self.append(b"", Source(bytes(SOURCE_BYTES)))
+        segment, index = self._find(self.forgotten)
+        segment.make_hole(index)
+        self.live -= 1
 
     def free(self, position: int) -> None:
         """Turn the entry at `position` into a hole, because a new entry replaces it."""
@@ -279,18 +293,19 @@ class ArrivalLog:
                 if record is not None:
                     yield position, record, source
 
-    def missing(self, times: Iterable[tuple[Source, int]]) -> Iterator[tuple[int, bytes, Source]]:
-        """Yield position, record and source of each entry that a clock with `times` lacks.
+    def missing(self, peer: Clock) -> Iterator[tuple[int, bytes, Source]]:
+        """Yield position, record and source of each entry that the clock `peer` does not cover.
 
         Skips full segments that the clock covers.
         """
-        peer = {source: stamp(time) for source, time in times}
         cursor = 0
         while (cursor := self.skip_known(cursor, self.end, peer)) < self.end:
             start = cursor
-            cursor = self.piece(start, self.end).next
+            piece = self.piece(start, self.end)
+            cursor = piece.next
+            known = peer.stamps(piece.sources)
             for position, record, source in self.entries(start, cursor):
-                if record[:STAMP_BYTES] > peer.get(source, b""):
+                if record[:STAMP_BYTES] > known[source]:
                     yield position, record, source
 
     def snapshot(self, start: int = 0) -> list[LogSlice]:
@@ -334,7 +349,7 @@ class ArrivalLog:
             positions = segment.positions[start:upto]
         return LogSlice(segment.records[start:upto], segment.sources[start:upto], positions, after)
 
-    def skip_known(self, cursor: int, stop: int, peer: Mapping[Source, Stamp]) -> int:
+    def skip_known(self, cursor: int, stop: int, peer: Clock) -> int:
         """Return `cursor`, moved past the segments that `peer`, a peer's clock, covers."""
         index = max(bisect_right(self._firsts, cursor) - 1, 0)
         while cursor < stop and index < len(self.segments) - 1:
@@ -344,20 +359,6 @@ class ArrivalLog:
             cursor = max(cursor, min(segment.end, stop))
             index += 1
         return cursor
-
-    def sources(self) -> set[Source]:
-        """Return the sources of all entries.
-
-        Reads the whole log, quickly where a segment has no holes.
-        """
-        sources: set[Source] = set()
-        for segment in self.segments:
-            if segment.live == len(segment.records):
-                sources.update(segment.sources)
-            else:
-                entries = zip(segment.records, segment.sources, strict=True)
-                sources.update(source for record, source in entries if record is not None)
-        return sources
 
     def count_between(self, start: int, stop: int) -> int:
         """Return the number of entries from `start` up to `stop`.

@@ -10,8 +10,8 @@ Storage has a journal and a database. Both read the model's log, each with its o
 Each journal entry and each transaction leaves a state on disk that this node has been in. So a
 saved clock never covers an unsaved update (I3).
 
-Only the database can say that a clock has lost an entry, or that a peer's state has replaced the
-model (RESET). Until it has, nothing else of that model is saved.
+Only the database can say that entries were removed without a successor, that the whole state was
+replaced, or that there is a new fold. Until it has, nothing else of that model is saved.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,6 +20,7 @@ from itertools import compress
 from typing import NamedTuple, cast
 
 from scuttled.replica.arrival_log import LogSlice
+from scuttled.replica.folds import Fold
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.storage_cursor import Marks, Saved
 from scuttled.replica.update import Source
@@ -86,7 +87,9 @@ class ModelBatch(NamedTuple):
     freed: Sequence[int] = ()  # positions that became holes, whose rows are deleted
     floor: Sequence[tuple[Source, int]] = ()  # the entries of the floor that rose
     floor_revision: int = 0
-    folded: Sequence[Source] = ()  # sources to delete from clock and floor before anything else
+    whole_clocks: bool = False  # True: `times` and `floor` are complete, and replace the saved ones
+    folds: Sequence[tuple[int, Fold]] = ()  # those that the database lacks, with their indexes
+    required: int = 0  # `StorageCursor.required`, which this batch fulfils
     replace: bool = False  # True: this is the whole state, and replaces what is in the database
 
 
@@ -96,6 +99,7 @@ class Batch(NamedTuple):
     models: list[ModelBatch]
     life: int
     hlc: int = 0  # no timestamp above it may be issued before it is on disk (I1); 0: unchanged
+    lives: str = ""  # for the database, with a new life: see node/lives
 
     @property
     def freed(self) -> int:
@@ -121,6 +125,7 @@ class SavedModel:
     floor: dict[Source, int] = field(default_factory=dict)
     marks: Marks = field(default_factory=Marks)
     in_database: int | None = None  # the database has the entries below it; None: all
+    folds: list[bytes] = field(default_factory=list)  # their lists, the oldest first
     _shared: dict[Source, Source] = field(default_factory=dict, compare=False, repr=False)
 
     def extend(self, updates: Updates) -> None:
@@ -136,16 +141,11 @@ class SavedModel:
 def _marks(model: Scuttlebutt, on_disk: Marks) -> Marks | None:
     """Return the marks to save with the whole log, or None if those on disk are right."""
     log = model.log
-    current = (log.forgotten, model.expired_ms, model.sharers)
+    current = (log.forgotten, model.expired_ms, int(model.was_linked))
     if log.end <= on_disk.ahead and current == on_disk[1:]:
         return None
     ahead = on_disk.ahead if log.end <= on_disk.ahead else log.end + MARK_AHEAD
     return Marks(ahead, *current)
-
-
-def is_for_journal(model: Scuttlebutt) -> bool:
-    """Return False if the database has to be written before the journal can take this model."""
-    return not (model.log.storage.replaced or model.log.storage.folded)
 
 
 def _new_since(model: Scuttlebutt, saved: Saved) -> ModelBatch:
@@ -172,7 +172,7 @@ def is_in_database(model: Scuttlebutt) -> bool:
         storage.in_database.end == model.log.end
         and storage.in_database.revision == model.clock.revision
         and storage.floor_revision == model.floor.revision
-        and not (storage.freed or storage.folded or storage.replaced)
+        and not (storage.freed or storage.needs_database)
         and _marks(model, storage.in_database.marks) is None
     )
 
@@ -180,15 +180,22 @@ def is_in_database(model: Scuttlebutt) -> bool:
 def database_part(model: Scuttlebutt) -> ModelBatch:
     """Return what the database has to save of a model. Its cursor records that it is written."""
     storage = model.log.storage
-    return _new_since(model, storage.in_database)._replace(
+    part = _new_since(model, storage.in_database)._replace(
         start=storage.in_database.end,
         live=model.log.live,
         freed=storage.take(model.log.end),
         floor=list(model.floor.since(storage.floor_revision)),
         floor_revision=model.floor.revision,
-        folded=tuple(storage.folded),
+        folds=list(enumerate(model.folds.known[storage.folds :], storage.folds)),
+        required=storage.required,
         replace=storage.replaced,
     )
+    # A fold has removed entries. A start would remove them again, so this only saves space.
+    is_shorter = model.clock.folded_at > max(storage.in_database.revision, 0)
+    if storage.replaced or is_shorter or model.floor.folded_at > max(storage.floor_revision, 0):
+        times, floor = list(model.clock.items()), list(model.floor.items())
+        return part._replace(times=times, floor=floor, whole_clocks=True)
+    return part
 
 
 # --- what was saved ------------------------------------------------------------------------------
@@ -198,7 +205,7 @@ def note_in_journal(model: Scuttlebutt, part: ModelBatch) -> None:
     """Record that `part` is in the journal."""
     storage = model.log.storage
     before = storage.on_disk
-    if part.end < before.end or part.revision < before.revision or not is_for_journal(model):
+    if part.end < before.end or part.revision < before.revision or storage.needs_database:
         return  # since then, the database has saved more, or the state was replaced
     storage.clock.merge(part.times)
     storage.on_disk = Saved(part.end, part.revision, part.marks or before.marks)
@@ -208,17 +215,16 @@ def note_in_database(model: Scuttlebutt, part: ModelBatch) -> None:
     """Record that `part` is in the database."""
     storage = model.log.storage
     if storage.replaced and not part.replace:
-        return  # it was made before a RESET, and refers to the log that was replaced
+        return  # it was made before the state was replaced, and refers to the old log
     marks = part.marks or storage.in_database.marks
     storage.in_database = Saved(part.end, part.revision, marks)
     storage.floor_revision = part.floor_revision
     del storage.freed[: len(part.freed)]
-    del storage.folded[: len(part.folded)]
+    storage.folds += len(part.folds)
+    storage.fulfilled = part.required
     if part.replace:
-        storage.clock = Clock()
+        storage.clock = Clock(folds=model.folds)
         storage.replaced = False
-    for source in part.folded:
-        storage.clock.drop(source)
     before = storage.on_disk
     if part.revision >= before.revision:  # otherwise the journal has more, or a newer clock
         storage.clock.merge(part.times)

@@ -9,14 +9,12 @@ import os
 import secrets
 import time
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from weakref import WeakSet
 
-from scuttled.replica.hlc import Author
+from scuttled.replica.hlc import Author, random_life
 from scuttled.replica.signatures import Signer, id_of_key
 from scuttled.replica.update import NODE_ID_BYTES, NodeId, Source
-
-LIFE_MAX = 2**31  # for lives that are drawn at random; leaves room to count on from there
 
 
 def wall_ms() -> int:
@@ -38,7 +36,7 @@ def new_author(
     if signer is None:
         author = same_author(NodeId(secrets.token_bytes(NODE_ID_BYTES)), 1)
     else:
-        author = same_author(id_of_key(signer.key), 1 + secrets.randbelow(LIFE_MAX))
+        author = same_author(id_of_key(signer.key), random_life(secrets.randbits))
     author.signer = signer
     author.verifier = verifier
     return author
@@ -47,6 +45,7 @@ def new_author(
 def same_author(node_id: NodeId, life: int) -> Author:
     """Return an author that wrote before as `life`, and has forgotten nothing of that (I5)."""
     author = Author(node_id, life, now_ms=wall_ms, is_guest=True)
+    author.next_life = partial(random_life, secrets.randbits)
     _renew_in_forks()
     _AUTHORS.add(author)
     return author
@@ -69,4 +68,4 @@ def _renew_in_forks() -> None:
 def _renew_all() -> None:
     """Give every author a new life. Runs in the child after a fork."""
     for author in tuple(_AUTHORS):
-        author.begin_life(1 + secrets.randbelow(LIFE_MAX))
+        author.renew()

@@ -19,7 +19,12 @@ from scuttled.replica.update import (
 )
 
 LIFE_MAX = 2**32 - 1
-FLOOR_MS = 2000  # smaller steps of the wall clock are not noticed (see node/timekeeping)
+RANDOM_LIFE = 1 << 31  # random lives start here; earlier releases counted up from 1
+
+
+def random_life(randbits: Callable[[int], int]) -> int:
+    """Return a new life. It is not LIFE_MAX, by which the names of folds are recognized."""
+    return min(RANDOM_LIFE + randbits(31), LIFE_MAX - 1)
 
 
 class Hlc:
@@ -27,9 +32,6 @@ class Hlc:
 
     def __init__(self, last: int = 0) -> None:
         self.last = last  # the highest timestamp that was issued or observed
-        # Later timestamps are above this one, too, while the wall clock is at most FLOOR_MS below
-        # it. If it is lower, it was set, and the floor may be a time from the future.
-        self.floor = 0
 
     def next(self, wall_ms: int, count: int = 1) -> int:
         """Return the first of `count` timestamps above all that were issued or observed."""
@@ -39,10 +41,7 @@ class Hlc:
 
     def peek(self, wall_ms: int) -> int:
         """Return the timestamp that `next` would issue."""
-        first = max(self.last + 1, wall_ms * TICKS_PER_MS)
-        if first < self.floor <= first + FLOOR_MS * TICKS_PER_MS:
-            return self.floor
-        return first
+        return max(self.last + 1, wall_ms * TICKS_PER_MS)
 
     def observe(self, timestamp: int) -> None:
         """Keep later timestamps above an accepted one.
@@ -96,6 +95,9 @@ class Author:
         # The time for operations that are called by name, in ms since the epoch. Without a wall
         # clock, this is the time of the highest known timestamp.
         self.now_ms = now_ms or (lambda: self.hlc.last // TICKS_PER_MS)
+        # Returns the life for `renew`. Daemons and programs replace it by a random choice, since
+        # two copies of one process would count alike.
+        self.next_life: Callable[[], int] = lambda: self.life % (LIFE_MAX - 1) + 1
         self.begin_life(life)
         # The source under which the state that this node loaded was written.
         self.before = self.source
@@ -103,8 +105,12 @@ class Author:
     def __repr__(self) -> str:
         return f"<Author {self.node_id.hex()}, life {self.life}>"
 
-    def begin_life(self, life: int) -> None:
+    def renew(self) -> None:
         """Continue under a new source, since this node may have forgotten its own updates (I5)."""
+        self.begin_life(self.next_life())
+
+    def begin_life(self, life: int) -> None:
+        """Continue as that life, under which nothing may have been written before."""
         if type(life) is not int or not 1 <= life <= LIFE_MAX:
             raise UsageError(f"invalid life {life!r:.40} of an author (allowed: 1 to {LIFE_MAX})")
         self.life = life

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol, Self
 
 from scuttled.errors import UsageError
 from scuttled.replica.arrival_log import ArrivalLog
+from scuttled.replica.folds import Folds
 from scuttled.replica.update import (
     TIMESTAMP_MAX,
     Run,
@@ -84,6 +85,7 @@ class Observed(Protocol):
 
     clock: Clock
     floor: Clock
+    folds: Folds
     log: ArrivalLog
 
     @property
@@ -91,6 +93,7 @@ class Observed(Protocol):
     def told(self, update: Update) -> tuple[str, Any]: ...
     def receive(self, runs: Iterable[Run], limit: Stamp) -> object: ...
     def commit(self, times: Iterable[tuple[Source, int]]) -> bool: ...
+    def learn(self, packed: bytes) -> object: ...
     def blank(self) -> Self: ...
     def become(self, whole: Self) -> object: ...
 
@@ -295,8 +298,10 @@ def _forward(model: Observed, other: Observed) -> Callable[[], None]:
         start = cursor
         cursor = model.log.end
         is_forwarding = True
+        for fold in model.folds.known[len(other.folds.known) :]:
+            other.learn(fold.packed)
         receiver = other
-        if not other.clock.covers_all(model.floor.items()):  # `model` was reset
+        if not other.clock.covers_all(model.floor.items()):  # `model` has rejoined
             receiver = other.blank()
             start = 0
         try:

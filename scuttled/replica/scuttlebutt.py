@@ -20,10 +20,11 @@ from typing import Any, ClassVar, NamedTuple, NoReturn, Self
 
 from scuttled.errors import DataError, UsageError
 from scuttled.replica.arrival_log import SEGMENT_ENTRIES, ArrivalLog, Segment
+from scuttled.replica.folds import Fold, Folds, pack_times
 from scuttled.replica.hlc import Author
 from scuttled.replica.observers import Callback, Observers
 from scuttled.replica.signatures import verify
-from scuttled.replica.sources import SOURCES_MAX, SourceLimits, check_together
+from scuttled.replica.sources import SourceLimits, check_folded, check_together
 from scuttled.replica.storage_cursor import Marks, Saved
 from scuttled.replica.update import (
     CHANGE_BYTES_MAX,
@@ -113,26 +114,31 @@ class Scuttlebutt(SourceLimits, ABC):
             )
         self.name = name
         self.author = author or _new_author()
-        # The version vector. It covers an update only if that is in the state or outranked (I3).
-        self.clock = Clock()
-        # Deletions that this clock covers may have been forgotten: see membership/cleanup.
-        self.floor = Clock()
-        # The sources that `fold` removed, with their last times. Sessions drop them from the clocks
-        # that they keep for their peers. At most SOURCES_MAX, the latest ones.
-        self.folded = Clock()
-        # The number of members when the floor last rose. All of them are at or above the floor.
-        self.sharers = 1
+        self._begin(ArrivalLog(), Folds())
+        # Counts the joins. After one, all sessions of the model have to start again.
+        self.joins = 0
+        # False while a daemon knows that it was never linked. Only `_members` records that.
+        self.was_linked = True
         # True if the model holds updates that its clock does not claim: see node/clock_repair.
         self.unclaimed = False
         # Peers are asked to save updates below this log position at once: see `hurry`.
         self.urgent_to = 0
-        self.log = ArrivalLog()
         # `_compact` runs when the log holds this many entries.
         self._compact_at = COMPACT_ENTRIES_MIN
         # Result of `clock_hash`, with the revision of the clock that it belongs to.
         self._cached_hash: tuple[int, bytes] | None = None
         # None until a callback, stream or clone needs them.
         self.observers: Observers | None = None
+
+    def _begin(self, log: ArrivalLog, folds: Folds) -> None:
+        self.log = log
+        # The lists by which all version vectors of this model are abbreviated.
+        self.folds = folds
+        # The version vector. It covers an update only if that is in the state or outranked (I3).
+        self.clock = Clock(folds=folds)
+        # Deletions that this clock covers may have been forgotten: see membership/cleanup.
+        self.floor = Clock(folds=folds)
+        log.storage.clock = Clock(folds=folds)
 
     @abstractmethod
     def history(self, clock: Clock) -> Iterable[Update]:
@@ -299,37 +305,28 @@ class Scuttlebutt(SourceLimits, ABC):
             self.observers.notify()
         return rose
 
-    def disclaim(self, source: Source, upto: int) -> None:
-        """Lower the clock's entry of `source` to `upto`. Peers then resend what is newer.
+    def learn(self, packed: bytes) -> Fold:
+        """Return the fold with that list, and add it if it is new. The clock covers no more by it.
 
-        This is always safe: a clock may claim less than the model holds.
+        Raises TooManySources if the folds of the model have too many sources (I7).
         """
-        self.clock.drop(source)
-        self.clock.rise(source, upto)
-        storage = self.log.storage
-        storage.clock.drop(source)
-        if storage.stored:
-            storage.folded.append(source)
+        count = len(self.folds.known)
+        check_folded(self.folds.sources, self.name)
+        fold = self.folds.add(packed)
+        if len(self.folds.known) > count:
+            self.log.storage.require_database()
+            for clock in (self.clock, self.floor, self.log.storage.clock):
+                clock.refresh()
+        return fold
 
-    def fold(self, times: Mapping[Source, int]) -> bool:
-        """Remove sources that no longer write, and have no entry in the log, from clock and floor.
+    def fold(self, times: Mapping[Source, int]) -> None:
+        """Replace these entries of the clock by the name of a new fold."""
+        fold = self.learn(pack_times(times))
+        self.clock.rise(fold.name, fold.time)
 
-        A source that wrote after its time in `times` is active and stays. Returns True if any
-        source was removed. See membership/cleanup.
-        """
-        known = [source for source, time in times.items() if 0 < self.clock[source] <= time]
-        held = self.log.sources() if known else set()
-        removed = [source for source in known if source not in held]
-        for source in removed:
-            self.clock.drop(source)
-            self.floor.drop(source)
-            self.folded.drop(source)  # so that it is the latest one
-            self.folded.rise(source, times[source])
-        while len(self.folded) > SOURCES_MAX:
-            self.folded.drop(next(iter(self.folded.items()))[0])
-        if self.log.storage.stored:
-            self.log.storage.folded += removed
-        return bool(removed)
+    def accept_verified(self, source: Source, records: Sequence[bytes]) -> None:
+        """Merge records that another replica in this process has accepted. Calls no observer."""
+        self._accept(source, records)
 
     def _accept(self, source: Source, records: Sequence[bytes]) -> None:
         """Apply records of one source and append the accepted ones to the log."""
@@ -411,16 +408,30 @@ class Scuttlebutt(SourceLimits, ABC):
     # --- rejoining ---
 
     def blank(self) -> "Scuttlebutt":
-        """Return an empty replica, in which a new state for `become` is gathered.
+        """Return an empty replica, in which another state is gathered, for `become` or a join.
 
         Its log begins above all positions of this one, so every reader starts over.
         """
         blank = type(self)(self.name, self.author)
-        blank.log = ArrivalLog(self.log.end + RESET_GAP)
+        blank._begin(ArrivalLog(self.log.end + RESET_GAP), self.folds)
         return blank
 
+    def take_clocks(self, other: "Scuttlebutt") -> None:
+        """End a join: raise clock and floor to those of `other`, and call the observers."""
+        self.clock.merge(other.clock.items())
+        self.floor.merge(other.floor.items())
+        self.log.storage.require_database()  # the journal has no floor
+        self.joins += 1
+        if self.observers is not None:
+            self.observers.notify()
+
+    def discard_state(self) -> "DiscardedState":
+        """Return the large parts of the state, to be freed in chunks once it is no longer used."""
+        dicts = [value for value in vars(self).values() if isinstance(value, dict)]
+        return DiscardedState(dicts, [*self.log.segments])
+
     def become(self, whole: "Scuttlebutt") -> "DiscardedState":
-        """Replace state, clock and floor by those of `whole`, in one step (RESET).
+        """Replace state, clock and floor by those of `whole`, in one step.
 
         `whole` was made by `blank`, and was then filled with the new state.
 
@@ -428,11 +439,12 @@ class Scuttlebutt(SourceLimits, ABC):
         state, because a restart would load the old one. Returns the old state, for the caller to
         free in chunks.
         """
-        discarded = DiscardedState([], [*self.log.segments])
-        discarded.dicts.extend(value for value in vars(self).values() if isinstance(value, dict))
+        discarded = self.discard_state()
         assert self.log.end <= whole.log.forgotten + 1, "more was written than fits in the gap"
         whole.log.storage.replace(self.log.storage)
         whole.observers = self.observers
+        whole.was_linked = self.was_linked
+        whole.joins = self.joins + 1
         if self.log.removed is not None:
             kept = {(record, source) for _, record, source in whole.log.entries()}
             before = [(record, source) for _, record, source in self.log.entries()]
@@ -482,27 +494,30 @@ class Scuttlebutt(SourceLimits, ABC):
         floor: Mapping[Source, int] | None = None,
         marks: Marks = Marks(),  # noqa: B008 - it can't be changed
         in_database: int | None = None,
+        folds: Sequence[bytes] = (),
     ) -> None:
         """Load what storage kept. Must be called once, before anything else.
 
         The database has the entries below `in_database`, and the journal the others. None: it has
         all.
 
-        The saved clock may lag behind the saved updates. All updates of this node up to its latest
-        record are on disk, so its own entry is raised to that record. The same holds for the life
-        before, since a power cut only takes later updates. Entries of other sources are not raised.
+        Earlier releases saved the clock later than the updates. All updates of the previous life up
+        to its latest record are on disk, since a power cut only takes later ones. So its entry is
+        raised to that record. Entries of other sources are not raised.
         """
+        for packed in folds:
+            self.folds.add(packed)
+        self.log.storage.folds = len(folds)
         self.log.restore(positions, records, sources, marks)
         self._index(positions, records, sources)
         self.clock.merge(clock.items())
         revision = self.clock.revision
         self.floor.merge((floor or {}).items())
-        self.sharers = marks.sharers
-        for own_source in dict.fromkeys((self.author.source, self.author.before)):
-            pairs = zip(records, sources, strict=True)
-            written = [record for record, source in pairs if source == own_source]
-            if written:
-                self.clock.rise(own_source, timestamp_of(max(written)))
+        self.was_linked = marks.linked > 0
+        before = self.author.before
+        pairs = zip(records, sources, strict=True)
+        if written := [record for record, source in pairs if source == before]:
+            self.clock.rise(before, timestamp_of(max(written)))
         storage = self.log.storage
         storage.clock.merge(self.clock.items())
         storage.on_disk.revision = revision
@@ -537,5 +552,5 @@ class Scuttlebutt(SourceLimits, ABC):
         return not storage.stored or (
             storage.on_disk.end == self.log.end
             and storage.on_disk.revision == self.clock.revision
-            and not storage.folded
+            and not storage.needs_database
         )

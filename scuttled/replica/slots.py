@@ -208,6 +208,11 @@ class Slots(Scuttlebutt):
         position = self._slots.get(slot)
         return None if position is None else parse(*self.log.entry(position))
 
+    def entry(self, slot: bytes) -> tuple[bytes, Source] | None:
+        """Return record and source of the update that fills a slot, or None."""
+        position = self._slots.get(slot)
+        return None if position is None else self.log.entry(position)
+
     def slot_names(self) -> list[bytes]:
         """Return the names of all slots, deleted, expired and internal (NUL) ones included."""
         return list(self._slots)
@@ -238,7 +243,7 @@ class Slots(Scuttlebutt):
 
     def history(self, clock: Clock) -> Iterable[Update]:
         """Return all updates held that `clock` does not cover, in rank order."""
-        missing = self.log.missing(clock.items())
+        missing = self.log.missing(clock)
         updates = (Update.of(record, source) for _, record, source in missing)
         return sorted(updates, key=itemgetter(1, 2))
 
@@ -295,12 +300,15 @@ class Slots(Scuttlebutt):
         self._tombstones[slot] = position
         self._expired.add(slot)
 
+    def discard_state(self) -> DiscardedState:
+        discarded = super().discard_state()
+        discarded.dicts.extend(self._slots.parts)
+        return discarded
+
     def become(self, whole: Scuttlebutt) -> DiscardedState:
         """Take over the state of `whole` (RESET). Slots that have expired here stay expired."""
         ended = self.ended()
-        index = self._slots.parts
         discarded = super().become(whole)
-        discarded.dicts.extend(index)
         for slot in ended:
             if self.lookup(slot.slot) == slot and slot.slot not in self._expired:
                 self._mark_expired(slot.slot)
@@ -384,6 +392,32 @@ class Slots(Scuttlebutt):
             self.log.forget(position)
             removed += 1
         return removed
+
+    def vacate(self, slots: Sequence[bytes]) -> None:
+        """Remove slots on this node, without a tombstone. Readers of the log have to start over."""
+        for slot in slots:
+            position = self._slots[slot]
+            del self._slots[slot]
+            self._free(slot, position, self.log.entry(position)[0])
+        if slots:
+            self.log.forget_all()
+            self.log.storage.require_database()
+
+    def shed_deletions(self, *, alone: bool) -> bool:
+        """Forget all deletions and the drop at once, so that they remove nothing on other nodes.
+
+        Only for a state that never had updates of another node. For `alone` see `collect`. Returns
+        whether there were any.
+        """
+        slots = [] if self.keeps_deleted else list(self._tombstones)
+        if self._void is not None:
+            slots.append(CLEAR)
+            self._void = None
+        if not alone:
+            entries = [self.log.entry(self._slots[slot]) for slot in slots]
+            self.floor.merge((source, timestamp_of(record)) for record, source in entries)
+        self.vacate(slots)
+        return bool(slots)
 
     def oldest_tombstones(self) -> list[Slot]:
         """Return the next slots that wait to be collected, TOMBSTONES_PER_CALL_MAX at most."""

@@ -1,10 +1,10 @@
 """The maximum number of sources per model, and what happens as a model comes close to it (I7).
 
-Each life of a node, each npm id and each program that ever wrote is a source in the clock. A source
-is removed when it no longer writes and none of its updates is held (see membership/cleanup). Two
-clocks, the model's own and its floor, must fit into one frame. Every place that adds a source
-therefore checks the number first. Programs and bridged clients, which add most sources, have lower
-limits than daemons: a daemon that needs a new life (I5) must find room for it in a crowded model.
+Each life of a node, each npm id and each program that ever wrote is a source in the clock, until it
+is folded (see `folds`). Two clocks, the model's own and its floor, must fit into one frame. Every
+place that adds a source therefore checks the number first. Programs and bridged clients, which add
+most sources, have lower limits than daemons: a daemon that needs a new life (I5) must find room for
+it in a crowded model.
 """
 
 from collections.abc import Mapping
@@ -12,6 +12,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from scuttled.errors import Refused, TooManySources
+from scuttled.replica.folds import FOLDED_MAX
 from scuttled.replica.hlc import Author
 from scuttled.replica.update import Source
 from scuttled.replica.version_vector import Clock
@@ -28,6 +29,13 @@ def check_sources(count: int, model: str) -> None:
     """Raise TooManySources if `count` is more than a clock can have."""
     if count > SOURCES_MAX:
         raise TooManySources(model, _too_many(count, model))
+
+
+def check_folded(count: int, model: str) -> None:
+    """Raise TooManySources if folds with `count` sources leave no room for another."""
+    if count >= FOLDED_MAX:
+        message = f"too many inactive sources in model '{model}' (at most {FOLDED_MAX})"
+        raise TooManySources(model, message)
 
 
 def check_together(clock: Clock, other: Mapping[Source, int], model: str) -> None:

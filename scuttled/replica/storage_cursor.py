@@ -7,7 +7,6 @@ written later. `checkpoint` makes batches for both from what is recorded here.
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from scuttled.replica.update import Source
 from scuttled.replica.version_vector import Clock
 
 
@@ -20,7 +19,7 @@ class Marks(NamedTuple):
     ahead: int = 0  # All positions in use are below it. Saved ahead of use, like the hlc.
     forgotten: int = -1  # `ArrivalLog.forgotten`
     expired_ms: int = 0  # Slots that expired up to then were moved to the end of the log.
-    sharers: int = 1  # `Scuttlebutt.sharers`
+    linked: int = 1  # 0: `Scuttlebutt.was_linked` is False. Earlier releases saved 1 or more.
 
 
 @dataclass(slots=True)
@@ -41,12 +40,13 @@ class StorageCursor:
     def __init__(self, first: int) -> None:
         # True if the model is saved on disk. Otherwise most of the rest has no meaning.
         self.stored = False
-        # True while the disk fails and unsaved updates are sent all the same. A mark on disk says
-        # so: a node that restarts with it may have forgotten updates, and starts a new life (I5).
+        # True while the disk fails and unsaved updates are sent all the same.
         self.relays_unsaved = False
         # True until the database has the whole state, which replaces what it has of this model.
-        # This follows a RESET, and the loss of a database.
+        # This follows `Scuttlebutt.become`, and the loss of a database.
         self.replaced = False
+        # Counts the changes that the journal can't express, and how many of them the database has.
+        self.required = self.fulfilled = 0
         # What is in the journal or in the database, and what is in the database.
         self.on_disk = Saved(first)
         self.in_database = Saved(first)
@@ -64,11 +64,20 @@ class StorageCursor:
         self.clock = Clock()
         # The revision of the floor that is in the database.
         self.floor_revision = -1
-        # Sources that were removed from clock and floor, but not from the database yet.
-        self.folded: list[Source] = []
+        # The number of the model's folds that are in the database.
+        self.folds = 0
+
+    def require_database(self) -> None:
+        """Save nothing more of this model until the database has all that it holds now."""
+        self.required += 1
+
+    @property
+    def needs_database(self) -> bool:
+        """True if the database has to be written before the journal can take this model."""
+        return self.replaced or self.fulfilled < self.required
 
     def replace(self, before: "StorageCursor") -> None:
-        """Continue after `before`, the cursor in a log that was replaced (RESET).
+        """Continue after `before`, the cursor in a log that was replaced.
 
         Storage keeps its old position, which is below all entries of the new log.
         """
@@ -90,4 +99,5 @@ class StorageCursor:
         """Record that storage lost everything and has to save the model again from the start."""
         lost = StorageCursor(0)
         lost.stored, lost.relays_unsaved, lost.replaced = self.stored, self.relays_unsaved, True
+        lost.clock = Clock(folds=self.clock.folds)
         vars(self).update(vars(lost))

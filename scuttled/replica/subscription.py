@@ -1,20 +1,24 @@
 """A reader of a model whose position is a clock, and which returns each update exactly once.
 
-Positions in a log are lost by a RESET or when the end of the log is lost; timestamps are not. A
+Positions in a log are valid on one node only, and may be lost there; timestamps are not. A
 model's clock is truthful (I3): if it covers an update, all earlier ones of the same source are in
 the state, or outranked there. This reader therefore returns only updates that the clock covers, by
 rank and for each source in order. One timestamp per source then describes everything it has
-returned. It also waits until an update is on disk. Otherwise a power cut could take the update
-back, and another one could get the same timestamp (I5).
+returned. It also waits until the clock is on disk, since a power cut could remove the update.
+
+The position takes over each fold of the model once all updates in it were returned. So it stays as
+short as the model's clock.
 """
 
 from collections.abc import Mapping
 from heapq import heappop, heappush
-from itertools import chain
+from itertools import chain, islice
+from math import inf
 
 from scuttled.replica.change import Slot, parse
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import STAMP_BYTES, Source, Stamp, timestamp_of
+from scuttled.replica.version_vector import Clock
 
 SCAN_ENTRIES_MAX = 10_000  # per call, so that a long history does not block the loop
 
@@ -27,26 +31,31 @@ class Follower:
     def __init__(self, model: Slots, given: Mapping[Source, int] | None = None) -> None:
         self.model = model
         # The clock that describes all updates returned so far.
-        self.given = dict(given or {})
+        self.given = Clock(given, model.folds)
         self._cursor = 0
         self.position = -1  # in the log, of the update that was returned last
         # Updates that were read from the log and are to be examined next, as a heap.
         self._waiting: list[_Entry] = []
-        # Updates that the clock does not cover yet, or that are not on disk, as a heap for each
-        # source. Later updates of the source wait behind them.
+        # Updates that the clock on disk does not cover yet, as a heap for each source. Later
+        # updates of the source wait behind them.
         self._held: dict[Source, list[_Entry]] = {}
-        # `_progress` when the first of each source was examined.
-        self._scanned: tuple[float, ...] = ()
+        # The clock on disk and its revision when the first of each source was last examined.
+        self._scanned = (model.durable_clock, -1)
+        self._agreed_ms = model.agreed_ms  # of the same moment
+        # Time and name of the folds that this clock covers and `given` lacks, the latest first.
+        self._folds_due: list[tuple[int, Source]] = []
 
     def has_news(self) -> bool:
         """Return True if `next_slot` may return something. Cheap."""
         log = self.model.log
         if self._cursor < log.end or self._waiting:
             return True
-        return bool(self._held) and self._scanned != self._progress()
+        return bool(self._held) and self._has_progress()
 
-    def _progress(self) -> tuple[float, ...]:
-        return (self.model.clock.revision, self.model.log.durable, self.model.agreed_ms)
+    def _has_progress(self) -> bool:
+        clock, revision = self._scanned
+        is_same = clock is self.model.durable_clock and clock.revision == revision
+        return not is_same or self.model.agreed_ms != self._agreed_ms
 
     def next_slot(self) -> Slot | None:
         """Return the next update that is not superseded, which may be a deletion, or None.
@@ -61,19 +70,30 @@ class Follower:
             if source in self._held or not self._is_final(entry):
                 heappush(self._held.setdefault(source, []), entry)
                 continue
+            self._take_folds(timestamp_of(stamp))
             for _, record, _ in self.model.log.entries(position, position + 1):  # none: a hole
-                self.given[source] = timestamp_of(stamp)
+                self.given.rise(source, timestamp_of(stamp))
                 self.position = position
                 return parse(record, source)
+        self._take_folds(inf)
         return None
 
+    def _take_folds(self, before: float) -> None:
+        """Cover the folds that end before that time: all earlier updates were returned."""
+        while self._folds_due and self._folds_due[-1][0] < before:
+            time, name = self._folds_due[-1]
+            firsts = [(source, timestamp_of(held[0][0])) for source, held in self._held.items()]
+            if any(t <= time and self.model.durable_clock.covers(s, t) for s, t in firsts):
+                return  # it is held because its expiry is disputed
+            self._folds_due.pop()
+            self.given.rise(name, time)
+
     def _is_final(self, entry: _Entry) -> bool:
-        """Return whether the clock covers an update, it is on disk, and it can't reappear."""
+        """Return whether the clock on disk covers an update, and it can't reappear."""
         stamp, source, position = entry
         if self.model.is_disputed(position) and source != self.model.author.source:
             return False
-        covered = self.model.clock.covers(source, timestamp_of(stamp))
-        return covered and position < self.model.log.durable
+        return self.model.durable_clock.covers(source, timestamp_of(stamp))
 
     def _release(self) -> None:
         """Examine the updates of a source again if the first one no longer has to be held.
@@ -81,23 +101,29 @@ class Follower:
         The others are not checked. A node that catches up holds all that it receives until
         the clock moves.
         """
-        progress = self._progress()
-        if progress != self._scanned:
-            self._scanned = progress
-            sources = [source for source, held in self._held.items() if self._is_final(held[0])]
-            for entry in chain.from_iterable(map(self._held.pop, sources)):
-                heappush(self._waiting, entry)
+        if not self._has_progress():
+            return
+        clock = self.model.durable_clock
+        if clock is not self._scanned[0] or clock.folded_at > self._scanned[1]:
+            self.given.refresh()
+            folds = [self.model.folds.by_name[name] for name in clock.folded - self.given.folded]
+            self._folds_due = sorted(((fold.time, fold.name) for fold in folds), reverse=True)
+        self._scanned = (clock, clock.revision)
+        self._agreed_ms = self.model.agreed_ms
+        sources = [source for source, held in self._held.items() if self._is_final(held[0])]
+        for entry in chain.from_iterable(map(self._held.pop, sources)):
+            heappush(self._waiting, entry)
 
     def _read_log(self) -> bool:
         """Read new entries of the log. Returns False if there are more than fit into one call."""
         log = self.model.log
-        if self._cursor < log.origin:  # after a RESET, only `given` says what was returned
+        if self._cursor < log.origin:  # the state was replaced: only `given` says what was returned
             self._waiting.clear()
             self._held.clear()
-        self._cursor = max(self._cursor, log.first)
-        stop = min(log.end, self._cursor + SCAN_ENTRIES_MAX)
-        for position, record, source in log.entries(self._cursor, stop):
-            if timestamp_of(record) > self.given.get(source, 0):
+        self.given.refresh()
+        entries = list(islice(log.entries(self._cursor), SCAN_ENTRIES_MAX))
+        for position, record, source in entries:
+            if timestamp_of(record) > self.given[source]:
                 heappush(self._waiting, (Stamp(record[:STAMP_BYTES]), source, position))
-        self._cursor = stop
-        return stop >= log.end
+        self._cursor = entries[-1][0] + 1 if len(entries) == SCAN_ENTRIES_MAX else log.end
+        return self._cursor >= log.end

@@ -1,4 +1,4 @@
-"""Facts about this machine: accounts, clocks, limits, addresses, and whether it is a clone."""
+"""Facts about this machine: accounts, clocks, limits and addresses."""
 
 import array
 import fcntl
@@ -8,7 +8,7 @@ import re
 import socket
 import struct
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 from scuttled.replica.update import Instant
@@ -88,44 +88,6 @@ def _ipv6() -> Iterator[str]:
     for digits, _, _, _, flags, _ in rows:
         if not int(flags, 16) & (_DEPRECATED | _TENTATIVE | _FAILED):
             yield socket.inet_ntop(socket.AF_INET6, bytes.fromhex(digits))
-
-
-# --- clones ---
-#
-# A cloned virtual machine, or one made from an image on which scuttled ran, has a state directory
-# that looks like the original. But it has another name, or other network cards.
-
-NETWORK = Path("/sys/class/net")
-NO_ADDRESS = "00:00:00:00:00:00"
-NO_NAME = "localhost"  # of a machine that has no name, or not yet
-
-
-def machine_marks() -> list[str]:
-    """Return the host name without its domain, then the hardware addresses of the network cards.
-
-    A container has no cards.
-    """
-    marks = [socket.gethostname().partition(".")[0] or NO_NAME]
-    # Virtual devices have no `device` entry. They are skipped, since their address changes at each
-    # boot.
-    for device in sorted(NETWORK.glob("*/device")):
-        address = read_proc(device.parent / "address").strip()
-        if address and address != NO_ADDRESS:
-            marks.append(address)
-    return marks
-
-
-def is_other_machine(before: Sequence[str], now: Sequence[str]) -> bool:
-    """Return whether the marks belong to two machines.
-
-    They do if the names differ, or if both have network cards and none in common.
-    """
-    if not (before and now):
-        return False
-    name, *cards = before
-    name_now, *cards_now = now
-    is_renamed = name != name_now and NO_NAME not in (name, name_now)
-    return is_renamed or bool(cards and cards_now and not {*cards} & {*cards_now})
 
 
 # --- memory that a process may use before the kernel ends it ---

@@ -86,7 +86,10 @@ class History:
         slots = (model.lookup(written.slot), model.lookup(CLEAR))
         if any(slot is not None and (slot.timestamp, slot.source) >= rank for slot in slots):
             return True
-        removals = self._removals.get((model.name, written.slot), [])
+        # A node that has only its own updates forgets even its drop, before its first link.
+        removals = [
+            r for s in (written.slot, CLEAR) for r in self._removals.get((model.name, s), ())
+        ]
         return any(
             (removal.timestamp, removal.source) >= rank
             # Rows of members that left long ago are removed by age, and do not raise the floor.
@@ -101,7 +104,7 @@ class History:
             writes.append(Written(update, slot, end))
             self._all_updates[model, update.source, update.timestamp] = update
             parsed = parse(update.record, update.source)
-            if parsed.kind == DELETED or parsed.expires_ms:
+            if parsed.kind == DELETED or parsed.expires_ms or slot == CLEAR:
                 self._removals.setdefault((model, slot), []).append(update)
             return
         index = bisect_left(writes, update.timestamp, key=lambda written: written.update.timestamp)
@@ -114,7 +117,7 @@ class History:
 
         `checked` holds, for each source, how many updates were checked before.
         """
-        for source, time in model.clock.items():
+        for source, time in model.clock.unfolded().items():
             writes = self.models.get(model.name, {}).get(source, [])
             index = checked.get(source, 0)
             while index < len(writes) and writes[index].update.timestamp <= time:
@@ -157,12 +160,12 @@ class History:
             ]
 
     def forget_lost(
-        self, models: dict[str, Scuttlebutt], writer: str, current_source: Source
+        self, models: dict[str, Scuttlebutt], writer: str, complete_for: Source | None
     ) -> None:
         """After a restart, drop updates that were lost and that no node has seen.
 
-        Raises Violation if an update was lost that must not be (I5). Updates of an earlier life,
-        whose source is not `current_source`, may have been removed by a RESET.
+        Raises Violation if an update was lost that must not be (I5). That concerns the source
+        `complete_for`: the last one, unless the disk has lost writes or was restored.
         """
         for name, source, writes in self._written_by(writer):
             kept = []
@@ -170,12 +173,12 @@ class History:
                 if name in models and self._survived(models[name], written):
                     kept.append(written._replace(end=0))
                 elif self.seen(name, written):
-                    if source == current_source:
+                    if source == complete_for:
                         raise Violation(
                             f"{written} of {name} was sent before it was saved, and then lost"
                         )
                     kept.append(written)
-                elif written.end == 0 and source == current_source:
+                elif written.end == 0 and source == complete_for:
                     raise Violation(f"{written} of {name} was acknowledged, and then lost")
             self.models[name][source] = kept
 

@@ -23,7 +23,7 @@ from scuttled.gossip.gossip import Gossip
 from scuttled.node.node import Node
 from scuttled.replica.change import Slot
 from scuttled.replica.signatures import Keyring
-from scuttled.replica.update import Instant
+from scuttled.replica.update import Instant, Source
 from scuttled.runtime.error_text import first_error
 from scuttled.runtime.signals import Signals
 from scuttled.runtime.threads import Worker
@@ -58,6 +58,8 @@ class Disk:
     def __init__(self, path: Path) -> None:
         self.path = path
         path.mkdir(parents=True, exist_ok=True)
+        # The source of the last daemon, if the disk must have all that it acknowledged or sent.
+        self.complete_for: Source | None = None
 
     def contents(self) -> Contents:
         """Return the bytes of all files that matter.
@@ -85,6 +87,7 @@ class Disk:
 
     def replace(self, contents: Contents) -> None:
         """Replace all files by `contents`, as when a backup is restored or a machine is copied."""
+        self.complete_for = None
         shutil.rmtree(self.path)
         self.path.mkdir()
         for name, data in contents.items():
@@ -224,6 +227,7 @@ class VirtualEnvironment(Environment):
 # Seconds by which the clocks of two linked machines may differ.
 MAX_SKEW_S = 1.0
 KEEP_DELETED_S = 2.0
+FOLD_AT = 1  # so that a few restarts lead to a fold
 # Longest delay of a write in seconds, if disks are slow.
 DISK_DELAY_S = 0.2
 # Longest time in seconds for which such a disk stalls now and then.
@@ -260,8 +264,6 @@ class Machine:
         # Error of its wall clock: a constant part, and a part that grows with time.
         self.offset_ms = 0.0
         self.drift = 0.0
-        self.boots = 1
-        self.has_boot_id = not faults.boots  # if not, the boot id is different each time it is read
         # By model, the entries that were seen to have expired in this run, and when.
         self.expired: dict[str, dict[Slot, float]] = {}
         # Size of the write-ahead log that survives a power cut if `sync` is off.
@@ -342,9 +344,10 @@ class Machine:
         self._wal_synced_bytes = len(self.disk.contents().get(WAL, b""))
         self.expired.clear()
         # The floor must then account for everything that was collected.
-        node.alone = False
-        source = node.author.source
-        history.forget_lost(node.models, self.name, source)
+        node.members.model.was_linked = True
+        node.reconfigure(node.settings._replace(fold_at=FOLD_AT))
+        history.forget_lost(node.models, self.name, self.disk.complete_for)
+        self.disk.complete_for = None
         self.witness = Witness(history, node, self.name)
         if node.trust is not None:
             self.trust_checker = TrustChecker(self.world.key_history, node, node.trust, self.name)
@@ -366,7 +369,7 @@ class Machine:
 
     @property
     def total_resets(self) -> int:
-        """Number of RESETs in all of its runs."""
+        """Number of joins in all of its runs."""
         return self.resets + (len(self.node.replaced.resets) if self.is_up else 0)
 
     async def kill(self, *, power: bool = False) -> None:
@@ -383,16 +386,16 @@ class Machine:
             self._check()
             self.resets += len(self.node.replaced.resets)
             self.world.history.note_acknowledged(self.node.models, self.name)
+            if self.sync == "full" or not power:
+                self.disk.complete_for = self.node.author.source
         self.world.network.cut_all(self.name)
         self.world.local.cut_all(self.control)
         self.scope.cancel()
         await self._stopped.wait()
-        if power:
-            self.boots += 1
-            if self.sync != "full":
-                wal_bytes = len(contents.get(WAL, b""))
-                synced = self._wal_synced_bytes if self.sync == "off" else wal_bytes
-                contents = after_power_cut(contents, self.world.rng, synced)
+        if power and self.sync != "full":
+            wal_bytes = len(contents.get(WAL, b""))
+            synced = self._wal_synced_bytes if self.sync == "off" else wal_bytes
+            contents = after_power_cut(contents, self.world.rng, synced)
         self.disk.restore(contents)
         self.dying = None
         dying.set()
@@ -411,15 +414,6 @@ class _MachineEnvironment(VirtualEnvironment):
 
     def steady_s(self) -> float:
         return trio.current_time()
-
-    def boot_id(self) -> str:
-        if not self.machine.has_boot_id:
-            self.machine.world.counts["boots"] += 1
-            self.machine.boots += 1
-        return str(self.machine.boots)
-
-    def machine_marks(self) -> list[str]:
-        return [self.machine.name]
 
     def worker(self, wake: Callable[[], None]) -> Worker:
         return VirtualWorker(wake, self._journal_delay_s, self.machine.scope)

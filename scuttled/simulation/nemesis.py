@@ -98,6 +98,7 @@ class Nemesis(Actor):
             "power": self._kill,
             "restore": self._kill,
             "forget": self._kill,
+            "boots": self._boots,
             "copy": self._copy,
             "jump": self._jump,
             "drift": self._jump,
@@ -228,6 +229,18 @@ class Nemesis(Actor):
 
         self._nursery.start_soon(come_back)
         return not is_forgotten  # `forget` is counted when the machine comes back
+
+    async def _boots(self, _: str) -> bool:
+        """Restart a daemon several times. Each start is a new life, so clocks are folded."""
+        machine = self._random_running()
+        if machine is None:
+            return False
+        for _start in range(self.rng.randint(2, 4)):
+            if machine.is_up and not self.over:
+                await machine.kill()
+                self._nursery.start_soon(machine.run)
+                await trio.sleep(self.rng.uniform(0, 0.7))
+        return True
 
     async def _copy(self, _: str) -> bool:
         machine = self._random_running()

@@ -105,7 +105,7 @@ class Outcome:
     updates: int = 0  # ever written
     core: list[str] = field(default_factory=list)
     converged_s: float = 0.0  # seconds after the core was healed
-    resets: int = 0  # number of models that were replaced by the state of a peer
+    resets: int = 0  # number of joins with the whole state of a peer
 
 
 class Trial:

@@ -13,6 +13,7 @@ from scuttled.errors import Refused
 from scuttled.node.node import DEFAULT_MODEL
 from scuttled.replica.change import TEXT, parse
 from scuttled.replica.update import Source, parse_source
+from scuttled.replica.version_vector import Clock
 from scuttled.simulation.history import Violation
 from scuttled.simulation.machine import Machine
 from scuttled.simulation.world import Faults
@@ -196,6 +197,8 @@ class Watcher:
         self.machine = machine
         # A key that has expired because a clock jumped by hours reappears once it is corrected.
         self._clocks_jump = clocks_jump
+        # For each key that was last shown as gone: the clock of its model at that time.
+        self._removed: dict[tuple[str, str], Clock] = {}
 
     async def keep_watching(self) -> None:
         while True:
@@ -215,8 +218,14 @@ class Watcher:
                     seen.clear()
                 elif row[0] == "expire" and self._clocks_jump:
                     seen.pop((row[1], row[2]), None)
+                elif row[0] == "expire":
+                    self._note_removed(row[1], row[2])
                 elif row[0] in ("set", "del"):
                     self.machine.world.check(READS_CHECK, partial(self._check_row, row, seen))
+
+    def _note_removed(self, model: str, key: str) -> None:
+        if self.machine.is_up:
+            self._removed[model, key] = Clock(self.machine.node.models[model].clock.unfolded())
 
     def _check_row(self, row: list[Any], seen: dict[tuple[str, str], Rank]) -> None:
         """Raise Violation if the rank of a row does not rise, or if it was never written."""
@@ -228,7 +237,12 @@ class Watcher:
             # A key that expires moves to the end of the log. If the clock jumped and was corrected
             # before this program read on, it sees the key again, and no "expire".
             is_same = rank == previous and self._clocks_jump
-            if previous is not None and rank <= previous and not is_same:
+            # A write outlives a later deletion that was collected before this node had the write.
+            clock = self._removed.pop((model, key), None)
+            is_late = clock is not None and not clock.covers(rank[1], rank[0]) and rank != previous
+            if op == "del":
+                self._note_removed(model, key)
+            if previous is not None and rank <= previous and not (is_same or is_late):
                 raise Violation(f"{self.machine} showed {key} of {model} at {rev} after {previous}")
             seen[model, key] = rank
         written = self.machine.world.history.find(model, rank[1], rank[0])

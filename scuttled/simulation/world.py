@@ -62,7 +62,7 @@ class Faults:
         "clocks of one, two or all machines are hours or years off, then corrected"
     )
     keys: bool = _fault("machines join by invitations, and are expelled")
-    boots: bool = _fault("boot ids are unreadable, so any kill may have been a power cut")
+    boots: bool = _fault("a daemon is killed again and again, soon after each start")
     back: bool = _fault("wall clocks are seconds ahead, and set back over the expiry of keys")
 
     @classmethod

@@ -125,7 +125,8 @@ class Database:
         with disk_errors(self.path, "can't read"):
             row = self.db.execute(
                 "SELECT (SELECT count(key) FROM meta), (SELECT count(rows) FROM models), "
-                "(SELECT count(time) FROM clocks), (SELECT count(time) FROM floors)"
+                "(SELECT count(time) FROM clocks), "
+                "(SELECT count(time) FROM floors) + (SELECT count(crc) FROM folds)"
             ).fetchone()
         return " ".join(map(str, row))
 

@@ -7,12 +7,11 @@
     reserve     allocated space for the log, so that deletions and a start work on a full disk
 
 The bytes of the lock are written once and then only changed in place, which works on a full disk.
-Its state is `!` while a daemon sends updates that it could not save. A daemon that finds this mark
-when it starts may have forgotten something.
+Its state is `!` while a program of the library uses the directory: see library/persistence.
 
 `places` differs between a copy and its original: it contains the inode numbers of database, lock
 and directory, and the time at which the lock was last changed (which shows that files were
-overwritten in place). The database stores it, and the next daemon compares it with what it finds.
+overwritten in place). Such a program stores it, and compares it at its next start.
 """
 
 import fcntl
@@ -160,16 +159,6 @@ class Directory:
             os.truncate(self.path / RESERVE, 0)
 
     # --- identity, and detection of copies ---
-
-    @property
-    def device(self) -> int:
-        """Number of the device on which the directory is. Each mounted disk has a different one.
-
-        It is 0 where the kernel assigns a new number each time (NFS, btrfs, the layers of a
-        container).
-        """
-        device = os.fstat(self._lock).st_dev
-        return device if os.major(device) else 0
 
     def places(self) -> str:
         with disk_errors(self.path, "can't look at"):

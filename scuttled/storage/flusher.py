@@ -1,12 +1,12 @@
 """Saves a running node, and keeps the daemon running if the disk fails.
 
 Updates go to the journal at the end of the turn of the event loop in which they came. About once a
-second, the database gets everything that has changed. A RESET, a clock that lost an entry, and
+second, the database gets everything that has changed. The end of a join, a new fold, and
 updates that the journal failed to write go straight to the database. If that fails as well, waiting
 callers get an error, further writes by users are refused, and it is repeated until it succeeds.
 
-Updates from peers are kept in memory meanwhile. They are forwarded once a mark on disk says that
-this run may lose them. A damaged database is renamed, and the state is saved to a new one.
+Updates from peers are kept in memory meanwhile, and forwarded all the same.
+A damaged database is renamed, and the state is saved to a new one.
 """
 
 import logging
@@ -27,7 +27,7 @@ from scuttled.runtime.histogram import Histogram
 from scuttled.runtime.wakeup import PromptWakeup, Wakeup, next_period
 from scuttled.storage.directory import Directory
 from scuttled.storage.errors import DiskError, Full, Locked
-from scuttled.storage.storage import Damaged, Identity, Storage, another_life
+from scuttled.storage.storage import Damaged, Identity, Storage
 
 logger = logging.getLogger(__name__)
 
@@ -97,7 +97,6 @@ class Flusher:
         self.storage = storage
         self.environment = environment
         self.now = environment.now
-        self.rng = environment.rng
         self.writes = Histogram()  # durations of writes to the journal
         self.checkpoints = Histogram()  # durations of transactions of the database
         self._journal_due = PromptWakeup(environment.turn, self._write_journal)
@@ -117,8 +116,6 @@ class Flusher:
         self._replaced_at_s = -REPLACE_INTERVAL_S
         self.durability.storage.add(self._journal_due.ring)
         self._journal_due.ring()  # what `begin` wrote
-        if storage.directory.marked:  # the disk was full when the daemon started
-            self.durability.relay_unsaved(True)
 
     # --- the journal ---
 
@@ -220,7 +217,8 @@ class Flusher:
                 self._backoff.reset()
             self._journal_fails = False
             self._journal_due.ring()  # the journal may go on
-        await self._stop_relaying()
+        if self.durability.relays_unsaved and self.durability.is_saved():
+            self.durability.relay_unsaved(False)
 
     def _write_in_thread(self, batch: Batch | None, file: int) -> int:
         """Write the database, in a thread. Returns how many bytes users may add."""
@@ -242,8 +240,6 @@ class Flusher:
                 self._begin_file()
                 self.storage.write(batch, self._file)
                 self.durability.note_in_database(batch)
-            if self.durability.relays_unsaved:
-                self.storage.unmark()
         except StorageError as error:
             if self.durability.rows_unsaved:  # a clock that is not saved is harmless
                 count = f"{self.durability.rows_unsaved:,} updates are not on disk"
@@ -269,22 +265,9 @@ class Flusher:
         fault = error.fault if isinstance(error, DiskError) else error.message
         self.durability.set_failure(fault, error.hint, is_full=isinstance(error, Full))
         if not self.durability.relays_unsaved:
-            # Otherwise unsaved updates are not forwarded, and peers get them from others.
-            with suppress(StorageError):
-                await self.environment.run_blocking(self.storage.directory.mark)
-                self.durability.relay_unsaved(True)
+            self.durability.relay_unsaved(True)
         await trio.sleep(self._backoff.next_s())
         self._database_due.ring()
-
-    async def _stop_relaying(self) -> None:
-        """Remove the mark, since everything that this node has forwarded is saved."""
-        if self.durability.relays_unsaved and self.durability.is_saved():
-            try:
-                await self.environment.run_blocking(self.storage.unmark)
-            except StorageError as error:
-                logger.warning("%s: retrying with the next write", error.message)
-            else:
-                self.durability.relay_unsaved(False)
 
     # --- another live node has our id ---
 
@@ -317,8 +300,7 @@ class Flusher:
             await self._handle_failure(damage)
             return
         self._journal_fails = True  # it continues the old database
-        life = another_life(author.life, self.rng.getrandbits)
-        identity = Identity(author.node_id, life, author.hlc.last)
+        identity = Identity(author.node_id, author.life, author.hlc.last)
         try:
             await self.environment.run_blocking(
                 self.storage.replace_database, damage, now.wall_ms, identity
@@ -327,10 +309,6 @@ class Flusher:
             await self._handle_failure(error)
             return
         self._replaced_at_s = now.mono_s
-        self.node.note_lost_storage(life, now.wall_ms)
-        logger.error(
-            "%s; saving all data from memory again, and continuing as life %d",
-            self.storage.damage,
-            life,
-        )
+        self.node.note_lost_storage(now.wall_ms)
+        logger.error("%s; saving all data from memory again", self.storage.damage)
         self._database_due.ring()

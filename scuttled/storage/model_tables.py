@@ -1,4 +1,4 @@
-"""The rows of one model in the database: its log, its clock and its floor.
+"""The rows of one model in the database: its log, its clock, its floor and its folds.
 
     entries(place, source, record, crc)         an update that came alone, or with few others
     blocks(place, last, size, updates, crc)     many that came together
@@ -108,6 +108,11 @@ class ModelTables:
                 is_intact = time_crc(time, sources[number], self._name) == crc
                 check_intact(is_intact, self._path, f"the {table} of {self._name}")
                 times[sources[number]] = time
+        statement = "SELECT list, crc FROM folds WHERE model = ? ORDER BY number"
+        for packed, crc in self._db.execute(statement, (self._number,)):
+            is_intact = block_crc(packed, len(saved.folds), self._name) == crc
+            check_intact(is_intact, self._path, f"the folds of {self._name}")
+            saved.folds.append(packed)
         for updates in self._read_log(sources):
             saved.extend(updates)
             progress(len(updates.records))
@@ -168,15 +173,15 @@ class ModelTables:
         for updates in batch.entries:
             self._add(updates)
         for table, times in (("clocks", batch.times), ("floors", batch.floor)):
-            delete = f"DELETE FROM {table} WHERE model = {self._number}"
-            if batch.replace:
-                self._db.execute(delete)
-            self._execute_rows(
-                f"{delete} AND source IN (SELECT id FROM sources WHERE source IN (VALUES ...))",
-                [(source,) for source in batch.folded],
-            )
+            if batch.whole_clocks:
+                self._db.execute(f"DELETE FROM {table} WHERE model = {self._number}")
             self._insert_with_sources(
                 table, [(self._number, s, time, time_crc(time, s, self._name)) for s, time in times]
+            )
+        for index, fold in batch.folds:
+            self._db.execute(
+                "INSERT OR IGNORE INTO folds(model, list, crc, name) VALUES(?, ?, ?, ?)",
+                (self._number, fold.packed, block_crc(fold.packed, index, self._name), fold.name),
             )
 
     def _delete(self, start: int, stop: int) -> None:

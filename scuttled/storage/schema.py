@@ -2,6 +2,7 @@
 
     entries, blocks, holes(place, ...)           place = model << PLACE_BITS | position
     clocks, floors(model, source, time, crc)     a record has the same bytes as in messages
+    folds(number, model, list, crc, name)        see replica/folds
 
 The checksum of a row covers everything that the row means. That of an entry covers its record,
 position, source and model name. So a flipped bit is found when the state is loaded, whether it is
@@ -16,7 +17,7 @@ from zlib import crc32
 from scuttled.errors import StorageError
 from scuttled.storage.errors import Damaged
 
-SCHEMA = 4  # since 4 a journal belongs to the database, which older versions would ignore
+SCHEMA = 5  # 3 added blocks, 4 the journal, 5 folds
 PLACE_BITS = 43  # for a position: 8.8e12 updates in one model; the 20 above are for models
 _PLAUSIBLE = 1000  # no version will have a higher schema soon: a flipped bit has caused it
 
@@ -36,6 +37,10 @@ BLOCKS = """
 CREATE TABLE blocks(place INTEGER PRIMARY KEY, last INTEGER NOT NULL, size INTEGER NOT NULL,
     updates BLOB NOT NULL, crc INTEGER NOT NULL);
 CREATE TABLE holes(place INTEGER PRIMARY KEY);
+"""
+FOLDS = """
+CREATE TABLE folds(number INTEGER PRIMARY KEY, model INTEGER NOT NULL, list BLOB NOT NULL,
+    crc INTEGER NOT NULL, name BLOB NOT NULL, UNIQUE(model, name));
 """
 
 # ruff: noqa: S608 - the numbers in these statements are ours
@@ -115,7 +120,7 @@ def migrate(db: sqlite3.Connection, path: Path) -> bool:
         _run(db, _FROM_1)
     if version < SCHEMA:
         tables = TABLES + BLOCKS if version == 0 else BLOCKS if version < 3 else ""
-        _run(db, f"BEGIN IMMEDIATE; {tables} PRAGMA user_version = {SCHEMA}; COMMIT;")
+        _run(db, f"BEGIN IMMEDIATE; {tables} {FOLDS} PRAGMA user_version = {SCHEMA}; COMMIT;")
     return bool(version == 0)
 
 

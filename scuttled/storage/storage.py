@@ -2,7 +2,7 @@
 
     journal     gets each update at once           flusher   saves a running node with both
     database    gets all changes once a second     schema    tables, checksums, migration
-    directory   lock, identity, reserved space, detection of copies
+    directory   lock, identity, reserved space
     errors      how errors of SQLite are classified
 
 One thread appends to the journal, another one writes the database, and the event loop waits for
@@ -11,10 +11,8 @@ changed since the last one, as of a single moment. Afterwards the journal up to 
 deleted. A start loads the database, and then what the journal adds to it. A write-ahead log or
 journal file that does not continue this very database is renamed, and never used or deleted.
 
-A daemon continues as the same source only if it cannot have forgotten an update that others may
-know (I5). Otherwise it continues as another life. After a power cut that is the next number. If
-the state was copied, restored, lost or damaged, more than one node may continue from it, so the
-new life is random.
+Nothing shows reliably whether a state is the latest one: it may be a copy, or a snapshot of the
+whole disk. So every start continues as a new, random life (I5). Only a new id has life 1.
 
 On a full disk deletions are still saved. The journal then takes nothing more. A transaction that
 adds no pages to the database needs space in the write-ahead log only, and the reserve file keeps
@@ -22,7 +20,7 @@ that free. New keys then reuse the pages that the deletions have freed. Because 
 have to extend the database, the log is copied early while the disk is nearly full.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -30,8 +28,8 @@ from typing import NamedTuple
 
 from scuttled.errors import ConfigError, StorageError
 from scuttled.replica.checkpoint import Batch, SavedModel
+from scuttled.replica.hlc import random_life
 from scuttled.replica.update import NodeId
-from scuttled.runtime.machine import is_other_machine
 from scuttled.storage.database import COUNTED, Database, Meta, Progress, has_foreign_log
 from scuttled.storage.directory import FILE, Directory
 from scuttled.storage.directory import Identity as Identity
@@ -50,18 +48,8 @@ CHECKPOINT_BYTES = 16 << 20  # size of the write-ahead log that triggers a check
 COPIES = 3.5  # space that an update needs: in the journal, in the log, in the database, for indexes
 DATABASE_COPIES = 1.5  # the same, in the database alone
 SPARE_RESERVES = 64  # free space, in reserves, above which the disk counts as far from full
-RANDOM_LIFE = 1 << 31  # random lives start here; smaller ones were counted up from 1
-_LIFE_BITS = 30  # leaves 2**30 numbers to count up from the largest random life
 
 RandBits = Callable[[int], int]  # random.Random.getrandbits
-
-
-def another_life(life: int, randbits: RandBits) -> int:
-    """Return a random life, which no other node that continues from the same state has."""
-    while True:
-        drawn = RANDOM_LIFE + randbits(_LIFE_BITS)
-        if drawn != life:
-            return drawn
 
 
 # Keys in the database.
@@ -69,6 +57,7 @@ _UNSIGNED = "unsigned"  # 1: this state contains unsigned updates; 0: it has non
 _JOURNAL = "journal"  # number of the first journal file that is not in the database
 _CREATED = "created"  # number of a journal file that has to exist; -1 if there is none
 _STARTS = "starts"  # `start:number` of the last transaction of recent starts; the latest is last
+_LIVES = "lives"  # see node/lives
 
 
 class StartResult(NamedTuple):
@@ -91,8 +80,6 @@ class Storage:
         self.damage = ""  # a sentence: what was found, and the new name of the file
         self.directory = Directory(directory)
         self._life = 0
-        self._boot = ""
-        self._machine_marks: Sequence[str] = ()
         self._is_running = False
         self._meta: Meta = {}
         self._is_unsigned = False
@@ -203,7 +190,7 @@ class Storage:
 
         The database and the identity file normally agree. They differ if one of them was lost, or
         if the daemon ended between two writes. The one with the key of this node, `node_id`, then
-        wins, else the one with the later life.
+        wins, else the database.
         """
         in_file = self.directory.read_identity()
         saved = self._saved_identity()
@@ -213,8 +200,7 @@ class Storage:
             return saved
         if saved.node_id != in_file.node_id == node_id:
             return Identity(in_file.node_id, in_file.life, saved.last)
-        later = max(saved, in_file, key=lambda identity: identity.life)
-        return Identity(later.node_id, later.life, saved.last)
+        return saved
 
     def _saved_identity(self) -> Identity | None:
         node_id, life, last = (self._meta.get(key, 0) for key in ("node_id", "life", "hlc"))
@@ -223,7 +209,7 @@ class Storage:
         assert isinstance(life, int)
         assert isinstance(last, int)
         last = max([last, *(frame.hlc for frame in self._journal_contents.frames)])
-        return Identity(NodeId(node_id), life, last)
+        return Identity(NodeId(node_id), life or 1, last)  # the first start may not have saved it
 
     def adopt(self, identity: Identity) -> None:
         """Save that the state now belongs to that node."""
@@ -233,24 +219,19 @@ class Storage:
 
     def begin(
         self,
-        boot: str,
         randbits: RandBits,
         node_id: NodeId | None = None,
         *,
         signs: bool = False,
-        marks: Sequence[str] = (),
+        is_new_key: bool = False,
     ) -> StartResult:
         """Determine the identity to continue with, and save that a daemon is running.
 
-        `boot` is the id of this boot, `marks` are the host name and the network cards. A node with
-        a key passes its `node_id`, and takes over a state from before it had one. On a full disk
-        the state directory is marked instead, and the rest is saved with the first write. Raises
-        ConfigError if the node `signs` and the state contains updates of its own without a
-        signature.
+        A node with a key passes its `node_id`, and takes over a state from before it had one. On a
+        full disk the identity is saved with the first write. Raises ConfigError if the node `signs`
+        and the state contains updates of its own without a signature.
         """
         self._transaction = Transaction(1 << 62 | randbits(62))
-        self._boot = boot
-        self._machine_marks = marks
         known = self.identity(node_id)
         previous_id = None
         warnings = self._warnings
@@ -259,35 +240,27 @@ class Storage:
                 self._check_signed(known, node_id)
             if node_id is not None and known.node_id != node_id:
                 previous_id = known.node_id
-                known = Identity(node_id, 1, known.last)
+                known = Identity(node_id, 0, known.last)
                 warnings.append(
                     f"the key of node {previous_id.hex()} is new or has changed: continuing as "
                     f"{node_id.hex()}"
                 )
         self._is_unsigned = not signs
+        is_new_id = is_new_key or not (known or node_id)
         if known is None:
-            known = Identity(node_id or NodeId(randbits(64).to_bytes(8, "big")), 1)
-            life = another_life(0, randbits) if self.damage else 1
-        elif previous_id is not None:
-            life = known.life
-        else:
-            life, life_warnings = self._next_life(known, boot, randbits)
-            warnings += life_warnings
+            known = Identity(node_id or NodeId(randbits(64).to_bytes(8, "big")), 0)
+        elif not self.damage and self._saved_identity() is None:
+            warnings.append("the database of this node is missing: fetching its state from peers")
+        life = 1 if is_new_id else random_life(randbits)
         identity = Identity(known.node_id, life, known.last, before=known.life)
-        try:
-            self.adopt(identity)
-            if self.directory.marked:
-                self.directory.unmark()
+        self._meta["node_id"] = identity.node_id
+        self._is_running = True
+        with suppress(Full):  # `_write` saves it later
+            self.directory.write_identity(identity)
             self._note_run()
             self._note(self._expect_file(self.next_file))
             # From here on the file differs from every backup that was made before this start.
             self.empty_log()
-        except Full:  # `_write` and `unmark` save it later
-            self.directory.mark()
-            self._meta["node_id"] = identity.node_id
-            self._life = 0
-            self._is_running = True
-        # The new life is on disk, or the mark: no later start continues as one that lost updates.
         set_journal_aside(self.directory.path, self._journal_contents.unfit)
         self.journal.measure()
         if damage := self._journal_contents.damage:
@@ -305,69 +278,21 @@ class Storage:
                 hint="start without --sign, or use another state directory with --data DIR",
             )
 
-    def _next_life(self, known: Identity, boot: str, randbits: RandBits) -> tuple[int, list[str]]:
-        """Return the life to continue with. If it is a new one, a warning says why."""
-        life = another_life(known.life, randbits)
-        if self.damage:
-            return life, []
-        saved = self._saved_identity()
-        if saved is None:
-            why = "the database of this node is missing"
-        elif saved.node_id != known.node_id:
-            why = "the database is older than the current id of this node"
-        elif self.directory.marked:
-            why = "this node sent updates that it could not save before it ended"
-        elif self.was_copied:
-            why = "the state directory was copied or restored from a backup"
-        elif self.may_be_cloned:
-            why = "this machine, or its disk, may be a clone of the one that last used this state"
-        elif self.may_have_forgotten(boot):
-            why = "the machine crashed or lost power, so the last writes of this node may be lost"
-            life = known.life + 1  # only this node continues from this state
-        elif self._journal_contents.damage:
-            why = f"the last writes of this node may be lost, since {self._journal_contents.damage}"
-        else:
-            return known.life, []
-        action = "fetching its earlier updates from peers"
-        return life, [f"{why}: continuing as life {life}, and {action}"]
-
     @property
-    def was_copied(self) -> bool:
-        """True if the files are not the ones that the last daemon used."""
-        places = self.directory.initial_places
-        return self._meta.get("places", places) != places
+    def lives(self) -> str:
+        """What the last run has saved of earlier lives: see node/lives."""
+        return str(self._meta.get(_LIVES, ""))
 
-    @property
-    def may_be_cloned(self) -> bool:
-        """True if the last daemon ran on another machine, or if the disk has another device number.
-
-        A clone of a whole disk or machine contains the same files. If both continued as the same
-        life, peers would confuse their updates and miss some.
-        """
-        if is_other_machine(str(self._meta.get("machine", "")).split(), self._machine_marks):
-            return True
-        boot, _, device = str(self._meta.get("device", "")).partition(" ")
-        devices = {device, str(self.directory.device)}
-        return bool(boot) and boot == self._boot and len(devices) == 2 and "0" not in devices
-
-    def may_have_forgotten(self, boot: str) -> bool:
-        """True if updates may be lost that the last daemon had acknowledged or sent.
-
-        This is the case after a power cut, unless every transaction was synced: the daemon did not
-        close the database, and the machine has booted since.
-        """
-        last = self._meta.get("run", "")
-        level = self._meta.get("run_sync", self.sync)
-        return bool(last) and last != boot and level != "full"
+    def note_life(self, life: int, lives: str) -> None:
+        """Save the life of this run, together with what has become of the earlier ones."""
+        with suppress(Full):  # `_write` saves it later
+            self._note({"life": life, _LIVES: lives})
+            self._life = life
 
     def _note_run(self) -> None:
         self.directory.enter()
-        places = self.directory.places()
-        run: Meta = {"run": self._boot, "run_sync": self.sync, "places": places, COUNTED: ""}
-        device = f"{self._boot} {self.directory.device}"
-        run[_UNSIGNED] = int(self._is_unsigned)
-        self._note({**run, "machine": " ".join(self._machine_marks), "device": device})
-        self._is_running = True
+        unsigned = int(self._is_unsigned)
+        self._note({"node_id": self._meta["node_id"], _UNSIGNED: unsigned, COUNTED: ""})
 
     def _note(self, meta: Meta) -> None:
         self._save_with_space(partial(self._commit, self._database.note, meta))
@@ -463,16 +388,13 @@ class Storage:
             if isinstance(node_id, bytes):
                 self.directory.write_identity(Identity(NodeId(node_id), batch.life))
                 meta["node_id"] = node_id
-            meta["life"] = batch.life
+            meta |= {"life": batch.life, _UNSIGNED: int(self._is_unsigned), COUNTED: ""}
+        if batch.lives:
+            meta[_LIVES] = batch.lives
         if batch.hlc:
             meta["hlc"] = batch.hlc
         self._commit(partial(self._database.write, batch), meta)
         self._life = batch.life
-
-    def unmark(self) -> None:
-        """Remove the mark, since everything is saved."""
-        self.directory.unmark()
-        self._note_run()
 
     # --- maintenance ---
 
@@ -528,7 +450,7 @@ class Storage:
         """
         try:
             if self._db is not None:
-                meta: Meta = {"run": ""} if self._is_running and not self.directory.marked else {}
+                meta: Meta = {COUNTED: ""} if self._is_running else {}
                 if last:
                     meta["hlc"] = last
                 if meta:

@@ -38,11 +38,11 @@ _COUNTERS = (
     ("updates_sent", "Updates sent to peers.", "updates_out"),
     ("link_received_bytes", "Bytes received from peers.", "bytes_in"),
     ("link_sent_bytes", "Bytes sent to peers.", "bytes_out"),
-    ("resets", "Times that the state of this node was replaced by that of a peer.", "resets_count"),
+    ("resets", "Times that this node merged the whole state of a peer.", "resets_count"),
     ("dial_failures", "Failed connections to peers.", "dial_failures"),
 )
 _GAUGES = (
-    ("node_life", "Life of this node; it changes when the node may have lost updates.", "life"),
+    ("node_life", "Life of this node; it changes with each start.", "life"),
     ("members", "Members of the cluster, including this node.", "members"),
     ("members_up", "Members that this node can reach, including itself.", "members_up"),
     ("members_silent", "Members that are down, but were not shut down.", "members_silent"),

@@ -50,6 +50,7 @@ from scuttled.protocol.messages import (
     Code,
     Delta,
     ErrorMessage,
+    FoldMessage,
     Have,
     Hello,
     Join,
@@ -62,6 +63,7 @@ from scuttled.protocol.messages import (
     Tell,
 )
 from scuttled.replica.change import DELETED, parse
+from scuttled.replica.folds import TIME, is_fold_name
 from scuttled.replica.update import NODE_ID_BYTES, timestamp_of
 from scuttled.trust.invitations import SECRET_BYTES
 from scuttled.trust.trust import KEYS
@@ -150,11 +152,16 @@ def reset_and_rejoin():
     one, two = with_keys(1, mine="1"), with_keys(2, k="2", gone="3")
     delete(two, "gone")
     default(two).floor.merge(default(two).clock.items())
-    talk = met(one, two)
-    talk.line.hang_up()
-    talk.dial()
-    talk.then("n1 dials again.")
-    return talk
+    return met(one, two)
+
+
+def folds():
+    one = with_keys(1, k="1")
+    one.author.renew()
+    write(one, "j", "2")
+    one.author.renew()
+    default(one).fold(default(one).clock.copy_times())
+    return met(one, a_node(2))
 
 
 def twin():
@@ -500,6 +507,8 @@ def _shown(message):
             return said + (f", end: clock {_times(end[0])} floor {_times(end[1])}" if end else "")
         case Have(model, round_, times, cursor):
             return f"HAVE {model} round {round_}: cursor {cursor}, clock {_times(times)}"
+        case FoldMessage(model, lists):
+            return f"FOLD {model}: {' '.join(_times(dict(TIME.iter_unpack(x))) for x in lists)}"
         case PaceMessage(eager):
             return f"PACE {'now' if eager else 'later'}"
         case Ping(_, _, clocks, flows):
@@ -589,6 +598,8 @@ def _node(node_id):
 
 
 def _source(source):
+    if is_fold_name(source):
+        return "fold"
     life = int.from_bytes(source[NODE_ID_BYTES:], "big")
     return _node(source[:NODE_ID_BYTES]) + ("" if life == 1 else f".{life}")
 

@@ -27,7 +27,8 @@ from support.waiting import until
 
 from scuttled.protocol import codec
 from scuttled.protocol.link import Link
-from scuttled.protocol.messages import Join, PaceMessage, Proof, Query, Reply, Response
+from scuttled.protocol.messages import FoldMessage, Join, PaceMessage, Proof, Query, Reply, Response
+from scuttled.replica.folds import pack_times
 from scuttled.replica.update import NodeId, Source
 
 CORPUS = HERE / "corpus"
@@ -150,6 +151,8 @@ def made_up():
         Response(b"asker123", 1, {NodeId(b"a" * 8): Reply(1, {"default": times, "other": None})}),
     ]
     keep("link", "asking-dialler", plain + b"".join(map(codec.encode, asked)))
+    folded = codec.encode(FoldMessage("default", [pack_times(times)]))
+    keep("link", "folding-dialler", plain + folded)
     crowded = [PaceMessage(eager=False), PaceMessage(eager=True)]
     frames = b"".join(map(codec.encode, crowded))
     keep("link", "crowded-dialler", plain[:hello_bytes] + frames + plain[hello_bytes:])

@@ -93,13 +93,13 @@ class DatabaseTarget(Target):
         gone = not path.exists() or path.stat().st_size < HEADER  # a new database, for SQLite
         storage = Storage(folder, "normal", NOW_MS)
         try:
-            begun = storage.begin("boot", rng.getrandbits)
+            begun = storage.begin(rng.getrandbits)
             assert begun.identity.node_id
             try:
                 node = load(storage, begun.identity.node_id, begun.identity.life)
             except Damaged as found:
                 storage.set_aside(found, NOW_MS)
-                storage.begin("boot", rng.getrandbits)
+                storage.begin(rng.getrandbits)
                 node = load(storage, begun.identity.node_id, begun.identity.life)
             if not storage.damage and not gone:
                 check(node, saved(base), whole=not base.startswith("crashed"))

@@ -5,7 +5,6 @@ NAMED = [
     ("models/sequence.py", "_new_position(target + (target > at))", "_new_position(target)"),
     ("storage/flusher.py", "self._replaced_at_s = now.mono_s", "pass"),
     ("storage/flusher.py", "relays_unsaved and self.durability.is_saved():", "relays_unsaved:"),
-    ("storage/flusher.py", "self.storage.unmark()", "pass"),
     ("storage/model_tables.py", "INSERT OR IGNORE INTO holes", "INSERT INTO holes"),
     ("replica/storage_cursor.py", "return self.freed.copy()", "return self.freed"),
     ("protocol/session.py", "if message.round == self._their_round:", "if True:"),
@@ -23,12 +22,6 @@ NAMED = [
 
 # No test can notice these. They are whole lines, without their comments.
 EQUAL = {
-    # A marked run is never taken for a clean one: see unit/storage/test_identity.
-    (
-        "storage/storage.py",
-        'meta: Meta = {"run": ""} if self._is_running and not self.directory.marked else {}',
-        'meta: Meta = {"run": ""} if self._is_running else {}',
-    ),
     # After an error the connection is closed, which undoes the transaction.
     ("storage/schema.py", "if db.in_transaction:", "if False:"),
     # Text that is not UTF-8 becomes bytes, and bytes remain bytes.

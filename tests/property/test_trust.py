@@ -8,11 +8,11 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 from support.keyed import Keyed
-from support.scenes import EVER, WALL
+from support.scenes import WALL
 
 from scuttled.errors import RemoteProtocolError
 from scuttled.replica.change import CLEAR, DELETED, JSON, OWN, make_change, parse
-from scuttled.replica.rejoin import Rejoin, Rejoined, rejoin
+from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.update import stamp
 from scuttled.replica.version_vector import Clock
 from scuttled.simulation.history import members_by
@@ -101,16 +101,12 @@ def test_a_forged_record_changes_no_statement(story, data):
 
 
 @given(steps)
-def test_a_reset_loses_no_statement(story):
-    """Whatever state it is that takes the place of ours."""
+def test_a_join_loses_no_statement(story):
     nodes = played(story)
     node, peer = nodes[0], nodes[1]
     before, out = statements(node), {k for k in node.trust.known if node.trust.is_expelled(k)}
-    for mode in Rejoin:
-        whole = node.rows.blank()
-        whole.receive([(u.source, [u.record]) for u in peer.rows.history(Clock())], EVER)
-        rejoin(node.rows, whole, node.node.author, mode, Rejoined(KEYS, "peer", WALL))
-        node.trust.restore(WALL)
-        assert before.keys() <= statements(node).keys()
-        assert members_by(node.key, statements(node)) == node.trust.members
+    list(join(node.rows, peer.rows, Rejoined(KEYS, "peer", WALL)))
+    node.trust.read()
+    assert before.keys() <= statements(node).keys()
+    assert members_by(node.key, statements(node)) == node.trust.members
     assert not out & node.trust.members

@@ -170,7 +170,7 @@ BREAKS = {
         *(Meetings, 6596, Cleanup, "stability", lambda self, *rest: lambda source, time: True),
     ),
     "no floor": (Meetings, 180, Slots, "collect", _without_floor),
-    "no node resets": (Meetings, 180, session, "resetting_end", lambda mine, peers: None),
+    "no node rejoins": (Meetings, 180, session, "rejoining_end", lambda *clocks: None),
     "never taken back": (
         *(Futures, 612, Timekeeping, "may_take_back", lambda self, links, now: False),
     ),

@@ -20,7 +20,7 @@ from scuttled.node.timekeeping import Timekeeping
 from scuttled.protocol import link, progress, session
 from scuttled.protocol.messages import Delta
 from scuttled.protocol.session import Session
-from scuttled.replica import arrival_log, slots
+from scuttled.replica import arrival_log, rejoin, slots
 from scuttled.replica.arrival_log import ArrivalLog
 from scuttled.replica.hlc import Hlc
 from scuttled.replica.update import TICKS_PER_MS
@@ -35,9 +35,8 @@ from scuttled.simulation import (
     run_many,
     workload,
 )
-from scuttled.storage import model_tables
+from scuttled.storage import model_tables, storage
 from scuttled.storage.flusher import SmallFiles
-from scuttled.storage.storage import Storage
 from scuttled.trust.invitations import ON_DISK, Invitations
 from scuttled.trust.trust import Trust
 
@@ -76,7 +75,7 @@ LIMITS = [
     (arrival_log, "STAMPS_MAX", 2),
     (session, "SKIPS_MAX", 2),
     (session, "SCAN_ENTRIES_MAX", 5),
-    (session, "COMMIT_SOURCES_MAX", 1),
+    (rejoin, "STEP_ENTRIES", 1),
     (link, "DRAW_BYTES", 150),
     (progress, "FLIGHT_MAX", 2),
     (progress, "WINDOW_BYTES", 400),
@@ -307,10 +306,7 @@ BREAKS = {
     "I5 acknowledged before it is saved": (
         *(0, None, (ArrivalLog, "durable", property(lambda self: self.end))),
     ),
-    "I5 the old source after a power cut": (
-        *(22, None, (Storage, "may_have_forgotten", _returns(False))),
-    ),
-    "I5 the old source in a copy": (7, None, (Storage, "was_copied", property(_returns(False)))),
+    "I5 the same life after a restart": (7, None, (storage, "random_life", _returns(1))),
     "a deletion is forgotten too early": (
         *(84, Faults.named(["part", "clog", "kill", "deletes"])),
         (Cleanup, "stability", _returns(_returns(True))),

@@ -213,6 +213,7 @@ def a_node(number=1, *, stored=False, disk=None, wall_ms=WALL, keyring=None, **s
     """A node that has begun, from a disk if it has one. A keyring also gives it its id, for TLS."""
     own_id = node_id(number) if keyring is None else id_of_key(keyring.key)
     author = Author(own_id, disk.life if disk is not None else 1)
+    author.before = make_source(own_id, disk.before if disk is not None else 1)
     settings = {"cluster": "test", "incarnation": bytes([number]) * 8, **settings}
     stored = stored or disk is not None
     node = Node(author, NodeSettings(f"n{number}", **settings), stored=stored, keyring=keyring)

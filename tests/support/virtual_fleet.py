@@ -69,12 +69,6 @@ class VirtualMachine(VirtualEnvironment):
     def steady_s(self):
         return self._fleet.time.now_s()
 
-    def boot_id(self):
-        return "1"
-
-    def machine_marks(self):
-        return [self._daemon.name]
-
     def signals(self):
         return nullcontext(self.sent)
 

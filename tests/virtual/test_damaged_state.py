@@ -38,7 +38,7 @@ def test_a_damaged_database_is_set_aside_and_fetched_from_a_peer(fleet):
     database.write_bytes(random.Random(1).randbytes(database.stat().st_size))
     a.start()
     (aside,) = _set_aside(a)
-    assert f"it was set aside as {aside}; this node starts again as life" in a.log()
+    assert f"it was set aside as {aside}; this node fetches its state" in a.log()
     a.cli("set", "key/5", "new")  # maybe before it has met a peer
     a.wait("--peers", "1", "--synced")
     b.wait("--key", "key/5=new")
@@ -48,4 +48,4 @@ def test_a_damaged_database_is_set_aside_and_fetched_from_a_peer(fleet):
     assert life >= 1 << 31, "a life that no peer knows"
     assert a.ask("status")["node"] == node
     a.restart()
-    assert (a.ask("status")["life"], len(a.state())) == (life, 200)
+    assert len(a.state()) == 200

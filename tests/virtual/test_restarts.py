@@ -7,6 +7,9 @@ import json
 
 from support.waiting import until
 
+from scuttled.client.watching import split_cursor
+from scuttled.simulation.machine import Disk
+
 
 def _connected(fleet, daemon, *command):
     tail = daemon.tail("-v", *command)
@@ -90,3 +93,59 @@ def test_a_restored_export_does_not_run_the_handlers_of_old_events_again(fleet, 
         assert json.loads(live.line())["value"] == "3", "it listens from now on"
     assert [row["value"] for row in new.json(*on)] == ["2", "3"], "2 was not handled before"
     assert [row["value"] for row in new.json(*begun)] == ["3"]
+
+
+def test_a_cursor_without_a_clock_resumes_after_restarts_unless_the_disk_went_back(fleet):
+    a = fleet.daemon("a")
+    a.cli("set", "first", "1")
+    a.stop()
+    snapshot = Disk(a.data).contents()
+    a.start()
+    with a.client() as client, client.watch() as changes:
+        client.set("second", "2")
+        cursor = next(changes).cursor
+
+    def next_row():
+        a.cli("set", "third", "3")
+        with a.client() as client, client.watch(after=cursor) as changes:
+            change = next(changes)
+        return change.op, change.key
+
+    for stop in (a.kill9, a.stop):
+        stop()
+        a.start()
+    assert next_row() == ("set", "third")
+    a.stop()
+    Disk(a.data).restore(snapshot)
+    a.start()
+    assert next_row() == ("reset", "")
+
+
+def test_the_cursor_file_of_a_watch_stays_short_over_many_restarts(fleet, tmp_path):
+    a = fleet.daemon("a")
+    file = tmp_path / "cursor"
+    a.cli("set", "k", "v")
+    a.cli("watch", "--snapshot", "--once", "--cursor-file", str(file))
+    for number in range(12):
+        a.stop()
+        a.start()
+        a.node.reconfigure(a.node.settings._replace(fold_at=2))
+        a.cli("set", f"k{number}", "v")
+        fleet.time.sleep(2)
+        done = a.cli("watch", "--for", "1s", "--cursor-file", str(file))
+        assert [line.split()[1] for line in done.stdout.splitlines()] == [b"k%d" % number]
+    assert len(split_cursor(file.read_text().split()[0])[1]["default"]) <= 4
+
+
+def test_join_says_what_becomes_of_the_data_of_a_machine_that_was_tried_alone(fleet):
+    a, new = fleet.daemon("a"), fleet.daemon("new")
+    a.cli("-m", "flags", "set", "kept", "1")
+    new.cli("set", "mine", "2")
+    new.cli("-m", "flags", "set", "tried", "3")
+    new.cli("model", "drop", "flags", "--yes")
+    said = new.cli("join", a.address).stderr.decode()
+    assert "the data of this node is merged in: default" in said
+    assert "what was deleted or dropped here is not deleted there" in said
+    new.wait("--synced")
+    assert new.cli("-m", "flags", "get", "kept").stdout == b"1"
+    assert new.cli("join", a.address).stderr == b""

@@ -74,6 +74,8 @@ def join(
         styles={"added": "32", **STYLES},
     )
     output.flush()
+    for note in answer.get("notes", []):
+        settings.say(f"scuttled: {note}")
     # Containers may have the same address on each host: Docker gives 172.17.0.2 to the first.
     if invitation and all(row["link"] == "self" for row in rows):
         raise Refused(

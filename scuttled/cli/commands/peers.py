@@ -173,7 +173,6 @@ def members(settings: Settings) -> None:
             "STATE": "state",
             "LAG": lag_cell,
             "SEEN": seen_cell,
-            "LIFE": "life",
             "ADDRESS": address_cell,
             "VERSION": "version",
             "INVITED BY": "invited_by",

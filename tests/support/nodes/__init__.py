@@ -22,6 +22,7 @@ class _Table:
     clock: dict[Source, int] = field(default_factory=dict)
     floor: dict[Source, int] = field(default_factory=dict)
     marks: Marks = field(default_factory=Marks)
+    folds: dict[int, bytes] = field(default_factory=dict)
 
 
 class MemoryDisk:
@@ -60,9 +61,10 @@ class MemoryDisk:
             for positions, sources, records in part.entries:
                 table.rows.update(zip(positions, zip(sources, records, strict=True), strict=True))
             assert len(table.rows) == part.live, "a start would take the database for damaged"
-            for source in part.folded:
-                table.clock.pop(source, None)
-                table.floor.pop(source, None)
+            if part.whole_clocks:
+                table.clock.clear()
+                table.floor.clear()
+            table.folds.update((index, fold.packed) for index, fold in part.folds)
             table.clock.update(part.times)
             table.floor.update(part.floor)
             table.marks = part.marks or table.marks
@@ -96,5 +98,6 @@ class MemoryDisk:
                 dict(table.clock),
                 dict(table.floor),
                 table.marks,
+                folds=list(table.folds.values()),
             )
             yield with_frames(saved, frames.get(name, ()))

@@ -18,7 +18,6 @@ from scuttled.protocol.host import End
 from scuttled.protocol.messages import Code
 from scuttled.replica.change import CLEAR, TEXT
 from scuttled.replica.hlc import Author
-from scuttled.replica.rejoin import Rejoin
 from scuttled.replica.update import TICKS_PER_MS, Instant, make_source, timestamp_of
 from scuttled.simulation.history import History, Violation, Witness
 from scuttled.simulation.world import EPOCH_MS
@@ -296,12 +295,12 @@ class Meetings(Encounters):
         super().__init__(seed)
         rng = self.rng
         self.forgetting = rng.random() < 0.5
-        mode = rng.choice((Rejoin.OWN, Rejoin.OWN, Rejoin.OWN, Rejoin.ALL, Rejoin.NONE))
+        rng.choice(range(5))  # keeps the runs of the seeds that are kept
         stored = rng.random() < 0.5
         count = rng.choice((3, 3, 4, 5))
         self.known = rng.random() < 0.6  # else they write before they have met
         self.folding = seed % FOLDING_EVERY == 1  # lives end, and leave the clocks
-        settings = {"rejoin": mode, "fold_at": 1 if self.folding else FOLD_AT}
+        settings = {"fold_at": 1 if self.folding else FOLD_AT}
         self.walkers = [Walker(n, rng, stored=stored, **settings) for n in range(count)]
         if seed % NEWCOMER_EVERY == 0:
             self.newcomers = {count - 1}
@@ -317,7 +316,7 @@ class Meetings(Encounters):
         if self.folding and rng.random() < 0.3:
             # Without this, no clock would cover the last writes of the previous life.
             walker.save()
-            walker.node.author.begin_life(walker.node.author.life + 1)
+            walker.node.author.renew()
         chance = rng.random()
         if chance < 0.3:
             self._write(walker)
@@ -471,7 +470,7 @@ class Futures(Encounters):
             self._all_meet()
 
     def _watch(self, walker):
-        walker.node.alone = False
+        walker.node.members.model.was_linked = True
         witness = Witness(self.history, walker.node, f"n{walker.number}")
         self.witnesses[walker.number] = witness
         walker.node.watchers.add(witness.read)

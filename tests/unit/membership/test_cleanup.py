@@ -6,7 +6,9 @@ tests/simulation/test_encounters.py tries the rules at random.
 from itertools import pairwise
 from unittest.mock import Mock
 
+import pytest
 from support.nodes import MemoryDisk
+from support.nodes.years import after_years
 from support.scenes import (
     NOW,
     TICKS,
@@ -34,13 +36,14 @@ from support.scenes import (
 )
 
 from scuttled.membership import cleanup
-from scuttled.membership.cleanup import FOLDS
-from scuttled.membership.membership import COLLECT_AGE_MS, CUT, STALE_AFTER_MS, Cut
+from scuttled.membership.membership import COLLECT_AGE_MS, STALE_AFTER_MS, Cut
+from scuttled.models.events import Listener
 from scuttled.node.node import DEFAULT_MODEL
 from scuttled.protocol import codec
-from scuttled.protocol.messages import ClockMessage, Code
+from scuttled.protocol.messages import ClockMessage
+from scuttled.protocol.session import Session
 from scuttled.replica.change import DELETED
-from scuttled.replica.update import Instant, stamp
+from scuttled.replica.update import Instant
 
 LATE_S = 100.0  # what was deleted at the start may be forgotten then
 
@@ -64,7 +67,7 @@ def agree(node, deletion, roster=None):
     """Publish that all members of the roster have the deletion."""
     roster = node.members.roster(WALL) if roster is None else roster
     cut = Cut(roster, node.members.count(WALL), {deletion.source: deletion.timestamp})
-    node.members.publish(CUT + DEFAULT_MODEL, cut, WALL)
+    node.members.publish_cut(DEFAULT_MODEL, cut, WALL)
 
 
 # --- tombstones ---
@@ -87,7 +90,6 @@ def test_all_members_forget_a_deletion_that_all_have_and_raise_the_floor():
     for node in nodes:
         assert default(node).floor.copy_times() == {deletion.source: deletion.timestamp}
         assert default(node).lookup(b"gone") is None
-        assert default(node).sharers == 3
         assert state(default(node)) == state(default(one))
     assert all(line.up for line in network.lines.values())
 
@@ -154,7 +156,7 @@ def test_a_cut_has_a_bounded_number_of_sources(monkeypatch):
         receive(default(node), record(f"k{number}", TICKS + number, b"", DELETED), by=number)
         default(node).commit([(source(number), TICKS + 9)])
     node.accepted(default(node))
-    publish = node.members.publish = Mock(wraps=node.members.publish)
+    publish = node.members.publish_cut = Mock(wraps=node.members.publish_cut)
     network.run(10, from_s=LATE_S)
     assert {len(cut.times) for (_, cut, _), _ in publish.call_args_list} == {2}
     assert tombstones(*network.nodes) == [0, 0]
@@ -213,7 +215,7 @@ def test_a_linked_peer_must_have_confirmed_a_deletion_on_its_link():
     line.draw(0)
     agree(one, deletion)
     session = line.links[0].exchange.sessions[DEFAULT_MODEL]
-    assert session.theirs[deletion.source] >= stamp(deletion.timestamp), "sent, with a commit"
+    assert session.theirs[deletion.source] >= deletion.timestamp, "sent, with a commit"
     assert tombstones_at(one, 100) == 1
     line.deliver(0)
     line.links[1].tick(NOW)
@@ -252,7 +254,7 @@ def test_only_a_node_that_never_had_a_peer_forgets_without_a_floor():
     save(fresh, disk)
     linked(met, a_node(2)).hang_up()
     met.members.forget(node_id(2), WALL)
-    for node, floor in ((fresh, 0), (met, 1), (a_node(1, disk=disk), 1)):
+    for node, floor in ((fresh, 0), (met, 1), (a_node(1, disk=disk), 0)):
         bury(node)
         save(node)
         assert tombstones_at(node, 100) == 0
@@ -290,7 +292,7 @@ class Cluster(NodeNetwork):
     def live(self, node, lives):
         """Begin that many new lives of a node, and write the same key in each."""
         for _ in range(lives):
-            node.author.begin_life(node.author.life + 1)
+            node.author.renew()
             write(node, "k", str(node.author.life), self.now.wall_ms)
         node._announce(self.now.wall_ms)
 
@@ -298,128 +300,111 @@ class Cluster(NodeNetwork):
         return [len(default(node).clock) for node in self.nodes]
 
 
-def test_lives_that_are_over_leave_the_clocks_and_floors_of_all_nodes():
+def test_one_node_folds_the_lives_that_are_over_and_all_follow():
     cluster = Cluster(stored=True)
-    one = cluster.nodes[0]
-    write(one, "kept", "of life 1", cluster.now.wall_ms)
-    cluster.live(one, 30)
-    for line in cluster.lines.values():
-        line.settle(cluster.now)
-    assert min(cluster.sizes()) == 31
-    cluster.run(130)
-    assert max(cluster.sizes()) == 3, "the life of the update that is left, the last, and the fold"
+    last = cluster.nodes[-1]
+    write(last, "kept", "of life 1", cluster.now.wall_ms)
+    cluster.live(last, 30)
+    cluster.run(5)
+    assert cluster.sizes() == [2, 2, 2], "the last life, and the fold"
     for node in cluster.nodes:
         model = default(node)
         assert values(model) == {"kept": "of life 1", "k": "31"}
-        assert model.clock[source(1)] > 0
-        assert model.floor[FOLDS] == model.clock[FOLDS] > 0
+        assert model.clock[source(3)] > 0
         assert model.log.storage.clock == model.clock
-        assert model.log.storage.folded == []
+        assert len(model.folds.known) == 1
     assert len({default(node).clock_hash() for node in cluster.nodes}) == 1
     for line in cluster.lines.values():
-        assert line.up
         for link in line.links:
             session = link.exchange.sessions[DEFAULT_MODEL]
-            assert session.synced, "what was folded is not missing"
-            assert len(session.theirs) <= 3
-    default(one).commit([*one.members.folds[DEFAULT_MODEL].times.items()][:3])  # as by a peer
-    assert len(default(one).clock) > 3
+            assert session.synced
+            assert len(session.theirs) == 2
+
+
+def test_any_node_folds_a_clock_that_grows_long():
+    cluster = Cluster(2)
+    one, two = cluster.nodes
+    cluster.stopped.add(one)
+    cluster.live(two, 8 * cleanup.ANY_NODE_FOLDS - 2)
     cluster.run(2)
-    assert len(default(one).clock) == 3
+    assert not default(two).folds.known
+    cluster.live(two, 5)
+    cluster.run(2)
+    assert cluster.sizes() == [2, 2]
 
 
-def test_a_fold_waits_for_members_and_resets_a_node_that_missed_it():
-    """That node may hold what a folded source has deleted."""
+def test_a_member_of_an_earlier_release_puts_off_a_fold(monkeypatch):
+    monkeypatch.setattr(cleanup, "MIXED_FOLD_AT", 40)
+    cluster = Cluster(1)
+    (node,) = cluster.nodes
+    receive_row(node.members, row_key(2))
+    for size in (30, 2):
+        cluster.live(node, 30)
+        cluster.run(2)
+        assert cluster.sizes() == [size]
+
+
+def bury_in_lives(cluster, node, lives):
+    """Delete a key in each life, and let the deletions be collected."""
+    for _ in range(lives):
+        cluster.live(node, 1)
+        delete(node, "k", cluster.now.wall_ms)
+        cluster.run(3)
+
+
+def test_floors_are_folded_too_without_a_join():
+    cluster = Cluster()
+    bury_in_lives(cluster, cluster.nodes[0], 30)
+    for node in cluster.nodes:
+        assert len(default(node).floor) < 20
+        assert default(node).floor[source(1, 2)] > 0
+        assert not node.replaced.resets
+
+
+def test_a_forgotten_member_that_returns_after_folds_brings_no_deleted_key_back():
     cluster = Cluster()
     one, _, third = cluster.nodes
     write(one, "gone", "v", cluster.now.wall_ms)
     cluster.run(1)
     cluster.cut((1, 2))
-    cluster.live(one, 30)
-    cluster.run(130)
-    assert cluster.sizes()[:2] == [31, 31]
     cluster.nodes.pop()
     one.members.forget(node_id(3), cluster.now.wall_ms)
-    cluster.run(1)
-    assert "gone" in values(default(third))
     delete(one, "gone", cluster.now.wall_ms)
-    cluster.run(10)
-    cluster.live(one, 30)
-    cluster.run(130)
-    assert max(cluster.sizes()) <= 2
-    assert [*default(one).floor.copy_times()] == [FOLDS], "the source of the deletion is folded"
+    bury_in_lives(cluster, one, 25)
+    assert source(1) not in default(one).floor.copy_times()
+    write(third, "mine", "v", cluster.now.wall_ms)
     cluster.nodes.append(third)
     cluster.link(0, 2)
-    cluster.run(0.25)
-    ends = [link.ended.code for link in cluster.lines[0, 2].links if link.ended]
-    assert ends == [Code.AFRESH] * 2
-    assert "gone" not in values(default(third))
+    cluster.run(1)
+    assert [values(default(node)) for node in cluster.nodes] == [{"mine": "v"}] * 3
 
 
-def test_a_model_that_keeps_its_deletions_keeps_them_after_a_fold():
-    """Replicas that are no members, such as npm peers, would bring deleted keys back."""
-    cluster = Cluster(2)
-    one = cluster.nodes[0]
-    default(one).set_options(cluster.now.wall_ms, keep_deleted=True)
-    write(one, "gone", "v", cluster.now.wall_ms)
-    delete(one, "gone", cluster.now.wall_ms)
-    cluster.live(one, 30)
-    cluster.run(130)
-    assert max(cluster.sizes()) == 3, "the first life, the last, and the fold"
-    assert tombstones(*cluster.nodes) == [1, 1]
-
-
-def test_a_lone_node_folds_without_a_floor_and_also_on_disk():
-    cluster = Cluster(1)
-    cluster.live(cluster.nodes[0], 30)
-    cluster.run(62)
-    assert len(default(cluster.nodes[0]).clock) == 1
-    assert len(default(cluster.nodes[0]).floor) == 0
-    disk = MemoryDisk(node_id(1))
-    node = a_node(1, disk=disk)
-    times = {source(9, life): TICKS + life for life in range(1, 20)}
-    default(node).commit(times.items())
-    node.accepted(default(node))
-    save(node, disk)
-    last = times.popitem()[0]
-    assert default(node).fold(times)
-    node.accepted(default(node))
-    save(node, disk)
-    assert [*default(a_node(1, disk=disk)).clock.copy_times()] == [last]
-
-
-def test_members_that_are_long_gone_leave_nothing_behind():
-    """Each start of a node without disk is another member."""
+@pytest.mark.parametrize(("row", "kept"), [(b'{"memory": true}', 0), (b"{}", 98)])
+def test_only_members_without_a_disk_leave_nothing_behind(row, kept):
+    """Each of their starts is another member. Other rows could come back with an absent node."""
     node = a_node(1)
     rows = node.members.model
     for number in range(2, 100):
-        receive_row(node.members, row_key(number), by=number, time=TICKS + number)
+        receive_row(node.members, row_key(number), row, by=number, time=TICKS + number)
         rows.commit([(source(number), TICKS + number)])
         node.members.forget(node_id(number), WALL)
     assert (len(rows.clock), rows.tombstones) == (99, 98)
     node.maintain(Instant(1.0, WALL + 2 * STALE_AFTER_MS))
-    assert (len(rows.clock), rows.tombstones, len(rows.floor)) == (1, 0, 0)
+    assert (len(rows.clock), rows.tombstones, len(rows.floor)) == (2, kept, 0)
 
 
-def test_a_node_does_not_rejoin_at_a_member_that_is_two_folds_behind(monkeypatch):
-    """That member carries out none while a peer takes over its state, which may take minutes."""
-    cluster = Cluster()
-    one, _, third = cluster.nodes
-    slow = default(third)
-    fold = cleanup.fold_if_stable
-    monkeypatch.setattr(
-        cleanup, "fold_if_stable", lambda model, *rest: model is not slow and fold(model, *rest)
-    )
-    for _ in range(2):
-        for _ in range(10):
-            cluster.live(one, 1)
-            delete(one, "k", cluster.now.wall_ms)
-            cluster.run(2)  # the deletion is forgotten, which raises the floor
-        cluster.run(130)
-    assert len(slow.floor) > 10
-    assert len(default(one).floor) < 10
-    cluster.cut((1, 2))
-    cluster.link(1, 2)
-    cluster.run(1)
-    assert cluster.lines[1, 2].up
-    assert not any(node.replaced.resets for node in cluster.nodes)
+@pytest.mark.parametrize("weeks", [3, pytest.param(260, marks=pytest.mark.long)])
+def test_clocks_and_cursors_stay_short_while_300_machines_restart_weekly(weeks):
+    def check_sizes(node):
+        for model in node.models.values():
+            assert len(model.clock) < 400
+            assert len(codec.encode(Session(model, 0).start_round())) < 50_000
+
+    node = after_years(300, weeks, check_sizes)
+    assert node.models["hits"].add(1) == 300 * weeks + 1
+    listener = Listener(node.models["events"])
+    count = 0
+    while listener.has_news():
+        for count, _ in enumerate(listener.events(), count + 1):  # noqa: B020
+            assert count % 50 or len(listener.cursor()) < 20_000
+    assert count == 300 * weeks

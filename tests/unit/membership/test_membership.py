@@ -135,7 +135,7 @@ def test_the_own_row_is_written_only_when_a_fact_changes():
 
     assert is_written(WALL)
     row = json.loads(members.model.find(row_key(1), WALL).payload)
-    assert row == {"name": "me", "address": "", "version": __version__, "life": 1}
+    assert row == {"name": "me", "address": "", "version": __version__, "life": 1, "folds": True}
     assert not is_written(WALL + 7 * 86_400_000)
     members.author.begin_life(2)
     assert is_written(WALL)

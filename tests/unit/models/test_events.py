@@ -3,7 +3,7 @@
 from unittest.mock import Mock
 
 import pytest
-from support.scenes import node_id, pull, receive
+from support.scenes import node_id, pull, receive, saved
 
 from scuttled.errors import DataError, UsageError
 from scuttled.models.events import ANY_SOURCE, Events, Listener, read_cursor
@@ -50,14 +50,14 @@ def test_an_event_waits_for_earlier_ones_of_its_source_and_for_the_disk():
     here.commit(there.clock.items())
     assert listener.has_news()
     assert payloads(listener) == [b"first", b"second"]
-    here.log.storage.stored, here.log.storage.on_disk.end = True, here.log.end
+    here.log.storage.stored = True
     emit(there, "theirs")
     pull(here, there)
-    here.log.storage.on_disk.end = here.log.end
+    saved(here)
     emit(here, "mine")
     assert payloads(listener) == [b"theirs"], "what is unsaved holds up only its own source"
     assert not listener.has_news()
-    here.log.storage.on_disk.end = here.log.end
+    saved(here)
     assert listener.has_news()
     assert payloads(listener) == [b"mine"]
 

@@ -43,7 +43,7 @@ from scuttled.protocol.handshake import Channel
 from scuttled.protocol.messages import Code
 from scuttled.replica.change import CLEAR, slot_of
 from scuttled.replica.hlc import Author
-from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, Rejoin, Rejoined, rejoin
+from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, Rejoined, join
 from scuttled.replica.scuttlebutt import DiscardedState
 from scuttled.replica.sources import SOURCES_MAX
 from scuttled.replica.update import TICKS_PER_MS, Instant
@@ -225,7 +225,7 @@ def test_updates_of_types_without_slots_are_written_again_unchanged():
     assert (report.issued, report.dropped_count, model.to_json()) == (["words"], 0, "word")
 
 
-def test_a_later_reset_loses_no_sane_update_and_drops_what_was_kept():
+def test_a_later_join_loses_no_update():
     """The peer has forgotten deletions, and the clock of this node covers nothing."""
     model, theirs = a_map(1), a_map(2)
     put(theirs, "sane")
@@ -236,10 +236,8 @@ def test_a_later_reset_loses_no_sane_update_and_drops_what_was_kept():
     put(peer, "peer")
     pull(state, peer)
     report = Rejoined("default", "peer", WALL)
-    rejoin(model, state, model.author, Rejoin.OWN, report)
-    assert (report.issued, report.dropped) == (["sane"], ["ahead"])
-    assert model.find("peer", WALL) is not None
-    assert not model.unclaimed
+    list(join(model, state, report))
+    assert sorted(values(model)) == ["ahead", "peer", "sane"]
 
 
 def replaced_states(model):
@@ -292,11 +290,8 @@ def test_an_old_value_in_the_place_of_a_removed_update_brings_no_clock_back():
     assert not states.regain_clocks()
 
 
-def test_a_clock_is_not_taken_back_after_a_reset_or_without_room(monkeypatch):
-    (one, two), (states, others) = both_ahead()
-    one.become(one.blank())
-    assert not states.regain_clocks()
-    assert not states.given_up
+def test_a_clock_is_not_taken_back_without_room(monkeypatch):
+    (_, two), (_, others) = both_ahead()
     monkeypatch.setattr(clock_repair, "SOURCES_MAX", 2)
     put(two, "one")
     assert not others.regain_clocks()
@@ -334,7 +329,7 @@ def test_the_report_names_a_bounded_number_of_keys():
 
 def test_the_summary_of_a_report_names_all_its_counts():
     report = TakenBack(WALL, YEAR, 2, ["k"], 1, 2, 3, ["default"])
-    parts = ("365d", "life 2", "1 own updates (k)", "kept 2", "3 deletions", "all of default")
+    parts = ("365d", "1 own updates (k)", "kept 2", "3 deletions", "all of default")
     assert [part for part in parts if part not in report.summary] == []
     assert "of other nodes" not in TakenBack(WALL, YEAR, 2).summary
 
@@ -406,6 +401,7 @@ def test_the_clock_of_the_same_machine_proves_nothing_if_there_are_others(has_ot
 def test_if_all_nodes_were_ahead_their_clocks_still_cover_what_was_written_before(has_floor):
     """A deletion among that could never be forgotten, and all would be sent over each new link."""
     nodes = one, two = a_node(1), a_node(2)
+    linked(one, two).hang_up()
     for key in ("sane", "gone"):
         write(one, key)
     default(one).discard("gone", WALL)
@@ -496,8 +492,8 @@ def test_a_discarded_state_is_freed_in_parts():
     replaced = ReplacedStates()
     held = [dict.fromkeys(range(FREED_PER_CALL // 2 + 1)) for _ in range(4)]
     replaced.discarded.append(DiscardedState(held, []))
-    replaced.free_some()
+    replaced.step()
     assert sum(map(len, held)) == FREED_PER_CALL + 4
-    replaced.free_some()
-    replaced.free_some()
+    replaced.step()
+    replaced.step()
     assert (held, replaced.discarded) == ([{}] * 4, [])

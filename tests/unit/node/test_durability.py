@@ -42,9 +42,9 @@ def test_links_may_send_an_update_once_it_is_saved_or_at_once_without_a_disk():
 
 
 def test_changes_that_the_journal_can_not_store_wait_for_the_database():
-    """These are a lost entry of the clock, and another life of this node."""
+    """These are a new fold, and another life of this node."""
     for change in (
-        lambda durability, model: model.disclaim(model.author.source, 1),
+        lambda durability, model: model.fold(model.clock.copy_times()),
         lambda durability, model: durability.author.begin_life(2),
     ):
         durability, model, _ = written()

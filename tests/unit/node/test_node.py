@@ -27,9 +27,11 @@ from support.scenes import (
 
 from scuttled.errors import DataError, Refused
 from scuttled.node.node import CHECK_S, CHECK_SOON_S, DEFAULT_MODEL, MEMBERS
+from scuttled.protocol.link import Link
 from scuttled.protocol.messages import Code
 from scuttled.replica.change import TEXT
 from scuttled.replica.update import Instant
+from scuttled.replica.version_vector import Clock
 from scuttled.subscribers import Subscribers
 
 
@@ -106,11 +108,12 @@ def test_a_forged_clock_of_a_peer_does_not_move_our_timestamps_into_the_future()
     disk = MemoryDisk(node_id(1))
     node = a_node(1, disk=disk)
     update = write(node, "k")
-    node.peer_clock(default(node), {update.source: update.timestamp}, NOW)
-    node.peer_clock(default(node), {source(2): 2**60}, NOW)
+    link = Link(node, dialled="", now=NOW)
+    node.peer_clock(link, default(node), Clock({update.source: update.timestamp}), NOW)
+    node.peer_clock(link, default(node), Clock({source(2): 2**60}), NOW)
     assert node.author.life == 1
     assert not node.notices
-    node.peer_clock(default(node), {node.author.source: 2**63 - 1}, NOW)
+    node.peer_clock(link, default(node), Clock({node.author.source: 2**63 - 1}), NOW)
     assert node.author.life == 2
     assert node.models[MEMBERS].log.visible == 0, "no link sees that before the disk has it"
     assert write(node, "k").timestamp < (WALL + SKEW_MS + 1) * 4096

@@ -19,7 +19,8 @@ from scuttled.paper.experiments import FIG2_S, LIMITED_FROM_S, Copies, Timetable
 from scuttled.protocol.session import RECORD_OVERHEAD, Session
 from scuttled.replica.change import TEXT, slot_of
 from scuttled.replica.hlc import Author
-from scuttled.replica.update import STAMP_BYTES, NodeId, Stamp, make_source
+from scuttled.replica.update import STAMP_BYTES, NodeId, Stamp, make_source, timestamp_of
+from scuttled.replica.version_vector import Clock
 
 DIGITS = 10  # of keys and values; all records have the same length, so a budget in bytes is exact
 
@@ -64,7 +65,7 @@ class Sessions:
         clocks = [session.start_round()._replace(times={}) for session in sessions]
         for session, clock, peer in zip(sessions, clocks[::-1], ends[::-1], strict=True):
             session.receive_clock(clock)
-            session.theirs = dict(peer.stamps)
+            session.theirs = Clock({who: timestamp_of(last) for who, last in peer.stamps.items()})
         drawn = [session.next_delta(budget * self.update_bytes, now) for session in sessions]
         for session, delta, replica in zip(sessions, drawn[::-1], ends, strict=True):
             if delta is not None:

@@ -15,6 +15,7 @@ from scuttled.protocol.messages import (
     Delta,
     ErrorMessage,
     FlowReport,
+    FoldMessage,
     Have,
     Hello,
     Join,
@@ -59,6 +60,7 @@ MESSAGES = [
     ErrorMessage(9, "words", "m"),
     Query(ID, 1, 2, {"m": {S: 1}}, {"m": b"\xff" * 8}),
     Response(ID, 1, {ID: Reply(1, {"m": {S: 1}, "long": None})}),
+    FoldMessage("m", [S + b"\1" * 8]),
     Join(b"secret"),
     Proof(b"k" * 32, b"s" * 64),
 ]  # fmt: skip
@@ -90,7 +92,7 @@ def test_records_are_the_same_bytes_on_the_wire_as_at_rest():
 
 def test_fields_that_older_releases_do_not_know_are_only_sent_with_a_value():
     sizes = [len(fields_of(m)) for m in (Ping(1, 2, b""), Pong(1, 2), MESSAGES[2], MESSAGES[1])]
-    assert sizes == [4, 3, 10, 13]
+    assert sizes == [4, 3, 10, 14]
 
 
 # --- invalid messages ----------------------------------------------------------------------------

@@ -12,10 +12,11 @@ from scuttled.protocol.handshake import (
     Refusal,
     check_hello,
     lies_below,
+    rejoining_end,
     replacement_reason,
-    resetting_end,
 )
 from scuttled.protocol.messages import ClockMessage, Code
+from scuttled.replica.folds import NO_FOLDS
 
 A, B = source(1), source(2)
 MINE, THEIRS = a_node(1).hello(NOW), a_node(2).hello(NOW)
@@ -27,7 +28,7 @@ def clock(times, floor=None, members=1, size=0):
 
 def resets(one, two):
     """Which of two resets, as both ends see it."""
-    seen, mirrored = resetting_end(one, two), resetting_end(two, one)
+    seen, mirrored = rejoining_end(one, two), rejoining_end(two, one)
     assert (seen, mirrored) in [(None, None), ("us", "peer"), ("peer", "us")]
     return {None: None, "us": "one", "peer": "two"}[seen]
 
@@ -78,7 +79,7 @@ def clocks(draw):
 @examples(200)
 @given(clocks(), clocks())
 def test_both_ends_agree_and_only_a_node_below_a_floor_resets(one, two):
-    below = lies_below(one, two), lies_below(two, one)
+    below = lies_below(one, two, NO_FOLDS), lies_below(two, one, NO_FOLDS)
     who = resets(one, two)
     assert (who is None) == (not any(below))
     if who is not None:

@@ -434,7 +434,7 @@ def test_models_with_too_many_sources_together_stop_before_data_is_sent():
 def test_a_node_goes_on_without_a_place_in_the_table_of_members():
     node = a_node(1)
     fill(node.members.model, 10, 60)
-    node.note_lost_storage(2, WALL)
+    node.note_lost_storage(WALL)
     node.maintain(at(100.0))
     node.stop(WALL)
     write(node, "k")

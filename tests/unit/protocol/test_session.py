@@ -302,11 +302,11 @@ def test_a_clock_is_confirmed_once_it_is_on_disk_too():
     theirs = put(two, "theirs")
     saved(two)
     a, b = sessions(one, two)
-    assert a.confirmed == {theirs.source: theirs.timestamp}
+    assert a.confirmed.copy_times() == {theirs.source: theirs.timestamp}
     two.commit([(source(9), 5)])
     deliver(a, b)
-    assert b.confirmed == one.clock.copy_times(), "by a commit"
-    assert update.source not in a.confirmed, "sent is not confirmed"
+    assert b.confirmed == one.clock, "by a commit"
+    assert not a.confirmed[update.source], "sent is not confirmed"
     two.log.storage.taken = two.log.storage.on_disk.end = two.log.end
     assert acknowledge(b, a).times == {}, "the updates are on disk, the clock is not"
     assert (b.receipts.pending, b.receipts.due) == (True, False)
@@ -314,7 +314,7 @@ def test_a_clock_is_confirmed_once_it_is_on_disk_too():
     assert b.receipts.due
     have = acknowledge(b, a)
     assert (have.times[update.source], have.times[source(9)]) == (update.timestamp, 5)
-    assert a.confirmed == two.clock.copy_times()
+    assert a.confirmed == two.clock
     assert not b.receipts.pending
 
 
@@ -332,20 +332,6 @@ def test_two_ends_that_are_equal_send_nothing():
     for end in (a, b):
         assert not end.receipts.pending
         assert end.next_delta(PLENTY, NOW) is None
-
-
-def test_sources_that_were_folded_one_after_the_other_are_not_missing():
-    """On an idle link, nothing happens between two folds."""
-    one, two = a_map(1), a_map(2)
-    for model in (one, two):
-        model.commit([(source(8), 5), (source(9), 5)])
-    a, b = sync(one, two)
-    for number in (8, 9, 8):
-        one.commit([(source(number), 5)])
-        assert one.fold({source(number): 5})
-    assert not a.lacks_updates()
-    assert len(a.confirmed) == len(a.theirs) == 0
-    assert b.synced
 
 
 def test_lag_is_the_age_of_the_oldest_update_not_acknowledged():

@@ -9,6 +9,7 @@ from support.scenes import entries, record, source
 from scuttled.replica import arrival_log
 from scuttled.replica.arrival_log import SEGMENT_ENTRIES, ArrivalLog, Marks
 from scuttled.replica.update import stamp
+from scuttled.replica.version_vector import Clock
 
 A, B, C = source(1), source(2), source(3)
 
@@ -42,15 +43,15 @@ def test_segments_that_a_peer_has_are_skipped_unread():
     log = filled(10 * SEGMENT_ENTRIES)
     for segment in log.segments[:-1]:
         segment.records = segment.sources = None
-    all_of_it = {A: stamp(10 * SEGMENT_ENTRIES)}
+    all_of_it = Clock({A: 10 * SEGMENT_ENTRIES})
     assert log.skip_known(0, log.end, all_of_it) >= log.end - SEGMENT_ENTRIES
-    assert log.skip_known(0, log.end, {A: stamp(3 * SEGMENT_ENTRIES - 1)}) == 2 * SEGMENT_ENTRIES
+    assert log.skip_known(0, log.end, Clock({A: 3 * SEGMENT_ENTRIES - 1})) == 2 * SEGMENT_ENTRIES
     log.append(record("new"), A)
     assert len(log.piece(log.end - 1, log.end).records) == 1
     log = ArrivalLog()
     for n in range(SEGMENT_ENTRIES + 1):
         log.append(record("k", n + 1), (A, B)[n % 2])
-    theirs = {A: stamp(SEGMENT_ENTRIES - 1), B: stamp(SEGMENT_ENTRIES)}
+    theirs = Clock({A: SEGMENT_ENTRIES - 1, B: SEGMENT_ENTRIES})
     assert log.skip_known(0, log.end, theirs) == SEGMENT_ENTRIES, "also with several sources"
     assert log.piece(log.end, log.end).records == []
 
@@ -116,12 +117,12 @@ class Model(RuleBasedStateMachine):
         start = data.draw(st.integers(0, self.end))
         stop = data.draw(st.integers(start, self.end))
         known = dict(zip((A, B, C), times, strict=True))
-        theirs = {who: stamp(time) for who, time in known.items()}
+        theirs = Clock(known)
         missing = [at for at, (_, who) in self.held.items() if at + 1 > known[who]]
         reached = self.log.skip_known(start, stop, theirs)
         assert start <= reached <= stop
         assert not any(start <= at < reached for at in missing)
-        assert [at for at, _, _ in self.log.missing(known.items())] == sorted(missing)
+        assert [at for at, _, _ in self.log.missing(theirs)] == sorted(missing)
 
     @rule(data=st.data())
     def count(self, data):

@@ -4,7 +4,6 @@ from support.scenes import WALL, a_map, put, saved, source
 
 from scuttled.replica.checkpoint import (
     database_part,
-    is_for_journal,
     journal_part,
     note_in_database,
     note_in_journal,
@@ -75,7 +74,7 @@ def test_a_batch_taken_before_a_reset_and_saved_after_it_changes_nothing():
         note(model, late)
         log = model.log
         assert (log.storage.on_disk.end, log.visible, len(model.durable_clock)) == (0, 0, 0)
-        assert not is_for_journal(model)
+        assert log.storage.needs_database
         part = database_part(model)
         assert part.replace
         note_in_database(model, part)

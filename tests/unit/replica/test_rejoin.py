@@ -1,6 +1,4 @@
-"""Rejoining by a RESET: a peer's whole state takes the place of a node's own."""
-
-import json
+"""Rejoining: a node below a peer's floor joins the peer's whole state with its own."""
 
 import pytest
 from support.nodes import MemoryDisk
@@ -15,6 +13,8 @@ from support.scenes import (
     a_node,
     at,
     default,
+    delete,
+    deliver,
     drain,
     entries,
     linked,
@@ -33,13 +33,12 @@ from support.scenes import (
 )
 
 from scuttled.errors import RemoteProtocolError
-from scuttled.node.node import MEMBERS
 from scuttled.node.throughput import ThroughputMeter
-from scuttled.protocol.messages import Code, Have, Reset
+from scuttled.protocol.messages import Have, Reset
 from scuttled.protocol.session import CATCH_UP_IDLE_S, Session
-from scuttled.replica import sources
+from scuttled.replica import rejoin
 from scuttled.replica.change import CLEAR, slot_of
-from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, NAMED_MAX, Rejoin, Rejoined, rejoin
+from scuttled.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, NAMED_MAX, Rejoined, join
 from scuttled.replica.update import Instant
 
 LATER = WALL + 1000  # when the RESET comes
@@ -54,152 +53,169 @@ def a_peer(*keys):
     return peer
 
 
-def take_over(model, peer, mode=Rejoin.OWN):
-    """What a RESET does, in one step."""
-    whole = model.blank()
-    pull(whole, peer)
-    whole.floor.merge(peer.floor.items())
+def joined(model, peer):
+    """Join the peer's state into the model in one go, and return the report."""
     report = Rejoined(model.name, "peer", LATER)
-    rejoin(model, whole, model.author, mode, report)
+    list(join(model, peer, report))
     return report
+
+
+def forget(model, *keys, wall_ms=WALL + 100):
+    """Delete keys, and collect the deletions."""
+    for key in keys:
+        model.discard(key, wall_ms)
+    assert model.collect(lambda source, time: True, wall_ms + 1) == len(keys)
+
+
+def parted(*keys):
+    """Return two models that both have these keys."""
+    model, peer = a_map(1), a_map(2)
+    for key in keys:
+        put(model, key, "shared")
+    pull(peer, model)
+    return model, peer
 
 
 # --- what becomes of each key --------------------------------------------------------------------
 
 
-def in_conflict():
-    """Ours, and that of a peer which has forgotten a deletion. The keys say how they differ."""
+def test_both_sides_keep_their_writes_and_deletions_and_no_timestamp_changes():
+    model, peer = parted("both", "deleted here", "deleted there", "newer here", "newer there")
+    receive(model, record("of a retired node"), by=7)
+    model.commit([(source(7), TICKS)])
+    for side, name, first, second in ((model, "here", 2, 1), (peer, "there", 1, 2)):
+        put(side, f"only {name}", name)
+        put(side, "newer here", name, WALL + first)
+        put(side, "newer there", name, WALL + second + 5)
+        forget(side, f"deleted {name}")
+    written = {*state(model)[0], *state(peer)[0]}
+    report = joined(model, peer)
+    assert values(model) == {
+        "both": "shared", "of a retired node": "v", "only here": "here", "only there": "there",
+        "newer here": "here", "newer there": "there",
+    }  # fmt: skip
+    assert set(state(model)[0]) <= written
+    assert report.dropped == ["deleted there"]
+    assert model.author.life == 1
+    joined(peer, model)
+    assert (state(peer), peer.floor) == (state(model), model.floor)
+    assert len(model.floor) == 2
+
+
+def test_a_deleted_value_goes_although_the_peer_holds_an_older_one_of_its_key():
+    """That one came late, from a third node. Both end with it."""
+    model, peer = parted("k")
+    forget(peer, "k")
+    receive(peer, record("k", TICKS - 5, b"late"), by=7)
+    joined(model, peer)
+    assert values(model) == {"k": "late"}
+
+
+def test_a_deleted_value_stays_away_although_we_hold_an_older_one_of_its_key():
+    model, peer = parted("k")
+    forget(model, "k")
+    receive(model, record("k", TICKS - 5, b"late"), by=7)
+    joined(model, peer)
+    assert values(model) == {"k": "late"}
+
+
+@pytest.mark.parametrize("deleter", [0, 1])
+def test_a_deleted_value_of_a_folded_source_stays_deleted(deleter):
+    sides = model, peer = parted("k")
+    model.author.renew()
+    forget(sides[deleter], "k")
+    sides[deleter].fold({source(1): sides[deleter].clock[source(1)]})
+    for fold in peer.folds.known:
+        model.learn(fold.packed)
+    joined(model, peer)
+    assert values(model) == {}
+
+
+def test_an_update_that_a_peer_has_lost_above_its_floor_is_kept():
+    model, peer = parted("gone")
+    forget(peer, "gone")
+    put(model, "lost", wall_ms=LATER)
+    peer.commit(model.clock.items())
+    joined(model, peer)
+    assert values(model) == {"lost": "v"}
+
+
+def test_a_drop_on_either_side_voids_older_writes_of_both():
     model, peer = a_map(1), a_map(2)
-    for key in ("newer here", "deleted here"):
-        put(peer, key, "peer's")
-    model.drop(WALL - 10)
-    put(model, "newer there", "ours")
-    receive(model, record("deleted there", TICKS - 5), *(r for _, r, _ in entries(peer.log)))
-    put(peer, "newer there", "peer's", LATER)
-    peer.floor.merge(peer.clock.items())
-    receive(model, record("of node 7"), by=7)
-    put(model, "over", ttl_ms=1000)
-    put(model, "not over", "ours", ttl_ms=1001)
-    model.discard("deleted here", WALL + 5)
-    for key in ("newer here", "c", "a", "b"):
-        put(model, key, "ours", WALL + 5)
-    model.set_options(WALL + 5, ttl_ms=777)
-    return model, peer
+    put(model, "k", "before the drop")
+    put(model, "l", "after it", LATER)
+    peer.drop(WALL + 5)
+    joined(model, peer)
+    assert values(model) == {"l": "after it"}
 
 
-OURS = ["not over", "deleted here", "newer here", "c", "a", "b", "options"]
+def test_the_report_names_the_keys_whose_deletion_may_be_undone():
+    model, peer = parted("k")
+    put(model, "k", "not sent", WALL + 1)
+    put(model, "later", wall_ms=LATER)
+    forget(peer, "k")
+    report = joined(model, peer)
+    assert (report.issued, report.held, report.covered) == (["k"], 2, 0)
+    assert "kept 1 key (k), which peer never received" in report.summary
 
 
-@pytest.mark.parametrize(
-    ("mode", "issued", "dropped"),
-    [
-        (Rejoin.OWN, OURS, ["clear", "of node 7"]),
-        (Rejoin.ALL, ["of node 7", *OURS], ["clear"]),
-        (Rejoin.NONE, [], ["clear", "of node 7", *OURS]),
-    ],
-)
-def test_what_the_peer_lacks_is_issued_again_in_order_as_configured(mode, issued, dropped):
-    """Except drops: a new one would delete what others have written since."""
-    model, peer = in_conflict()
-    report = take_over(model, peer, mode)
-    assert report.issued == issued
-    assert sorted(report.dropped) == sorted(dropped)
-    assert (report.issued_count, report.dropped_count) == (len(issued), len(dropped))
-    assert (report.held, report.covered, report.taken) == (12, 1, 3)
-    expected = dict.fromkeys(["newer here", "deleted here", "newer there"], "peer's")
-    if issued:
-        del expected["deleted here"]
-        expected |= dict.fromkeys(["newer here", "c", "a", "b", "not over"], "ours")
-    if mode == Rejoin.ALL:
-        expected["of node 7"] = "v"
-    assert values(model) == expected
-    assert model.ttl_ms == (777 if issued else 0)
-    assert model.lookup(CLEAR) is None
-    again = list(model.history(peer.clock))
-    assert len(again) == len(issued)
-    assert {update.source for update in again} <= {model.author.source}
-    assert all(update.timestamp >= LATER * 4096 for update in again), "writes of now"
+def test_a_join_in_steps_goes_on_beside_writes_and_moves_the_clock_last(monkeypatch):
+    monkeypatch.setattr(rejoin, "STEP_ENTRIES", 2)
+    model, peer = parted(*"abcdef")
+    put(peer, "b", "changed", WALL + 1)
+    receive(peer, late := record("late"), by=7)
+    peer.commit([(source(7), TICKS)])
+    forget(peer, "a", "f", "late")
+    steps = 0
+    for steps, _ in enumerate(join(model, peer, Rejoined("default", "peer", LATER)), 1):
+        assert (len(model.floor), model.clock[source(2)]) == (0, 0)
+        assert "b" in values(model)
+        put(model, "busy", str(steps), LATER)
+        receive(model, late, by=7)
+    assert steps > 3
+    assert values(model) == {**dict.fromkeys("cde", "shared"), "b": "changed", "busy": str(steps)}
 
 
-def test_callbacks_learn_of_a_reset_and_an_error_of_one_loses_no_write():
-    model, peer = a_map(1), a_peer("peer's")
-    for key in ("a", "b"):
-        put(model, key, "ours")
+def test_readers_start_over_only_if_a_join_removes_something():
+    model, peer = parted("k")
+    put(peer, "brief")
+    forget(peer, "brief")
+    end = model.log.end
+    joined(model, peer)
+    assert model.log.forgotten < 0
+    forget(peer, "k")
+    joined(model, peer)
+    assert model.log.end > model.log.forgotten >= end
+
+
+def test_callbacks_learn_of_a_join_and_an_error_of_one_loses_nothing():
+    model, peer = parted("a", "b")
+    put(peer, "peer's")
+    forget(peer, "a")
     seen = []
     model.on("change", lambda key, value: seen.append(key))
     model.on("removed", lambda update: seen.append("removed"))
     model.on("update", lambda update: 1 / 0)
     with pytest.raises(ZeroDivisionError):
-        take_over(model, peer)
-    assert values(model) == {"peer's": "peer's", "a": "ours", "b": "ours"}
-    assert seen == ["peer's", "a", "b", "removed", "removed"]
-    with pytest.raises(ZeroDivisionError):
-        take_over(model, peer, Rejoin.NONE)
-    assert seen[5:] == ["peer's", "removed", "removed"]
-
-
-def test_the_peers_state_clock_and_floor_are_taken_whole_and_outranked():
-    model, peer = in_conflict()
-    peer.discard("deleted here", WALL)
-    take_over(model, peer, Rejoin.NONE)
+        joined(model, peer)
     assert state(model) == state(peer)
-    assert model.floor == peer.floor
-    assert (model.count, model.tombstones, model.bytes) == (2, 1, peer.bytes)
-    assert model.log.live == peer.log.live
-    assert put(model, "newer there", "mine").timestamp > LATER * 4096
-    assert values(model) == {"newer here": "peer's", "newer there": "mine"}
-
-
-def test_updates_from_before_a_drop_at_the_peer_are_not_issued_again():
-    model, peer = a_map(1), a_map(2)
-    put(model, "k", "before the drop")
-    put(model, "l", "after it", LATER)
-    peer.drop(WALL + 5)
-    report = take_over(model, peer)
-    assert values(model) == {"l": "after it"}
-    assert report.issued == ["l"]
-    assert report.dropped_count == 0
-
-
-def test_a_new_life_begins_only_if_our_own_clock_would_go_back():
-    model, peer = a_map(1), a_peer("k")
-    mine = put(model, "mine")
-    receive(model, record("others"), by=7)
-    receive(peer, mine.record, by=1)
-    peer.commit(model.clock.items())
-    report = take_over(model, peer)
-    assert (report.life, model.author.life) == (0, 1)
-    assert report.dropped == ["others"]
-    assert "life" not in report.summary
-    put(model, "more", wall_ms=LATER)
-    report = take_over(model, peer)
-    assert report.life == model.author.life == 2
-    assert model.lookup(b"more").source == source(1, 2)
-
-
-def test_an_update_for_which_the_state_has_no_room_is_reported_as_dropped(monkeypatch):
-    """The new life would be a source too many; an error in the midst of it would be worse."""
-    monkeypatch.setattr(sources, "SOURCES_MAX", 50)
-    model, peer = a_map(1), a_peer("k")
-    put(model, "mine", "1")
-    peer.clock.merge([(source(n), 1) for n in range(10, 59)])
-    report = take_over(model, peer)
-    assert (report.issued, report.dropped, report.life) == ([], ["mine"], 2)
-    assert values(model) == values(peer)
+    assert seen == ["peer's", "removed"]
 
 
 def test_keys_in_a_report_are_bounded_in_number_and_bytes():
-    model = a_map(1)
+    model, peer = a_map(1), a_map(2)
+    put(peer, "k")
+    forget(peer, "k")
     for n in range(KEYS_MAX + 5):
         put(model, f"k{n}")
-    report = take_over(model, a_peer("k"))
+    report = joined(model, peer)
     assert (len(report.issued), report.issued_count) == (KEYS_MAX, KEYS_MAX + 5)
-    assert f"{KEYS_MAX + 5} (k0, k1, " in report.summary
-    assert f"k{NAMED_MAX - 1}, ...) reissued, none dropped" in report.summary
+    assert f"{KEYS_MAX + 5:,} keys (k0, k1, " in report.summary
+    assert f"k{NAMED_MAX - 1}, ...)" in report.summary
     model = a_map(1)
     for n in range(100):
         put(model, f"{n:04}" * 900, "mine")
-    report = take_over(model, a_peer("k"))
+    report = joined(model, peer)
     assert report.issued_count == 100
     assert len(report.issued) == KEYS_BYTES_MAX // 3600
 
@@ -241,7 +257,7 @@ def test_readers_see_the_old_state_until_the_last_part_and_then_all():
     whole = mine.receive_reset(served[-1], NOW)
     assert state(whole) == state(peer)
     assert whole.floor == peer.floor
-    assert (state(model), len(entries(model.log))) == before, "until it becomes that"
+    assert (state(model), len(entries(model.log))) == before, "until it joins that"
     assert not theirs.behind
 
 
@@ -313,6 +329,28 @@ def test_a_state_whose_clock_does_not_cover_its_own_floor_is_refused():
         mine.receive_reset(last._replace(end=(gone, floor)), NOW)
 
 
+def test_an_earlier_release_gets_a_whole_state_only_after_its_own_updates_were_fetched():
+    """That state replaces its own."""
+    model, peer = parted("deleted")
+    forget(model, "deleted")
+    put(peer, "only there")
+    ours, theirs = Session(model, SKEW_MS, peer_joins=False), Session(peer, SKEW_MS)
+
+    def exchange_clocks():
+        theirs.receive_clock(ours.start_round())
+        ours.clock_due = False
+        ours.receive_clock(theirs.start_round())
+
+    exchange_clocks()
+    assert (ours.clock_due, ours.behind) == (True, False)
+    exchange_clocks()
+    assert (theirs.open, ours.behind) == (True, False)
+    deliver(theirs, ours)
+    assert (ours.clock_due, ours.behind) == (True, False)
+    exchange_clocks()
+    assert keys(*parts(ours)) == ["only there"]
+
+
 # --- between nodes -------------------------------------------------------------------------------
 
 
@@ -333,27 +371,88 @@ def until_reset(line):
     raise AssertionError("no node was reset")
 
 
-def test_after_a_reset_all_links_begin_again_and_all_nodes_agree():
+def test_after_a_join_the_links_stay_up_and_the_other_peers_follow():
     one, two, three = a_node(1), a_node(2), a_node(3)
-    above(two, "k")
-    write(one, "mine")
+    write(one, "deleted")
     third = linked(one, three)
+    linked(one, two).hang_up()
+    forget(default(two), "deleted")
+    write(three, "mine")
     line = linked(one, two)
-    third.settle()
-    for link in (*line.links, *third.links):
-        assert link.ended.code == Code.AFRESH
-    third.hang_up()
-    line.hang_up()
-    assert [report.issued for report in one.replaced.resets] == [["mine"]]
-    assert one.author.life == 2
-    assert one.notices.warnings == [one.replaced.resets[0].summary]
-    row = one.models[MEMBERS].lookup(node_id(1).hex().encode())
-    assert (row.source, json.loads(row.payload)["life"]) == (source(1, 2), 2)
-    for pair in ((one, two), (one, three), (one, two)):
-        for _ in range(2):
-            linked(*pair).hang_up()
-    assert values(default(one)) == {"k": "peer's", "mine": "v"}
+    for each in (third, line):
+        each.settle()
+        assert each.up
+    assert values(default(one)) == {"mine": "v"}
     assert state(default(one)) == state(default(two)) == state(default(three))
+    assert [report.dropped for report in three.replaced.resets] == [["deleted"]]
+    assert one.notices.news == [one.replaced.resets[0].summary]
+
+
+def test_two_nodes_below_each_others_floors_both_join():
+    one, two = a_node(1), a_node(2)
+    for key in ("a", "b"):
+        write(one, key)
+    linked(one, two).hang_up()
+    for node, key in ((one, "a"), (two, "b")):
+        write(node, node.settings.name)
+        forget(default(node), key)
+    assert linked(one, two).up
+    assert values(default(one)) == values(default(two)) == {"n1": "v", "n2": "v"}
+    assert one.notices.warnings or two.notices.warnings
+
+
+def test_a_long_join_continues_in_the_background(monkeypatch):
+    monkeypatch.setattr(rejoin, "STEP_ENTRIES", 2)
+    one, two = a_node(1), a_node(2)
+    write(one, "mine")
+    above(two, *"abcdefghijkl")
+    line = linked(one, two)
+    assert not one.replaced.resets
+    while one.replaced.step():
+        line.settle()
+    line.settle()
+    assert state(default(one)) == state(default(two))
+
+
+@pytest.mark.parametrize("was_restarted", [False, True])
+def test_a_node_that_was_never_linked_brings_its_keys_and_no_deletion(was_restarted):
+    disk = MemoryDisk(node_id(1))
+    new, member = a_node(1, disk=disk), a_node(2)
+    for key in ("dropped", "deleted", "expired"):
+        write(member, key, "the cluster's", WALL - 10)
+    default(new).drop(WALL)
+    write(new, "deleted")
+    delete(new, "deleted")
+    write(new, "expired", ttl_ms=1)
+    write(new, "brought")
+    save(new, disk)
+    new = a_node(1, disk=disk) if was_restarted else new
+    new.expire(WALL + 5)
+    line = Line(new, member)
+    line.pass_on(0, 1, 0, 1)
+    assert line.links[1].exchange.sessions["default"].their_clock is None, "until that is saved"
+    save(new, disk)
+    again = a_node(1, disk=disk)
+    assert (again.alone, default(again).lookup(CLEAR)) == (False, None)
+    line.settle()
+    assert sorted(values(default(member))) == ["brought", "deleted", "dropped", "expired"]
+    assert state(default(new)) == state(default(member))
+    assert not member.replaced.resets
+
+
+def test_a_node_that_only_served_readers_sheds_its_drop_and_they_learn_of_it():
+    disk = MemoryDisk(node_id(1))
+    node, reader, member = a_node(1, disk=disk), a_map(5), a_node(2)
+    write(member, "kept", wall_ms=WALL - 10)
+    node.members.model.was_linked = True
+    write(node, "dropped")
+    pull(reader, default(node))
+    default(node).drop(WALL)
+    save(node, disk)
+    node = a_node(1, disk=disk)
+    linked(node, member)
+    assert values(default(member)) == {"kept": "v"}
+    below(reader, default(node))
 
 
 def test_a_new_node_takes_over_all_models_and_reports_one_line():
@@ -412,54 +511,22 @@ def test_updates_of_a_reset_do_not_count_as_writes_here():
     assert flow.total_per_s <= 101
 
 
-def test_the_new_state_is_saved_in_one_batch_and_links_see_nothing_before():
+def test_the_joined_clock_is_saved_together_with_the_removals_and_the_floor():
     disk = MemoryDisk(node_id(1))
     one, two = a_node(1, disk=disk), a_node(2)
-    write(one, "mine")
-    save(one, disk)
-    above(two, *"abcdef")
-    until_reset(Line(one, two))
-    model = default(one)
-    assert sorted(values(model)) == [*"abcdef", "mine"], "readers see it at once"
-    assert model.log.visible <= min(at for at, _, _ in entries(model.log))
-    assert len(model.durable_clock) == 0, "the old clock is not acknowledged"
-    session, _ = sessions(model, a_map(5))
-    assert session.next_delta(PLENTY, NOW) is None
-    assert values(default(a_node(1, disk=disk))) == {"mine": "v"}
-    batch = disk.take(one, journal=True)
-    (part,) = [part for part in batch.models if part.name == "default"]
-    assert (part.replace, len(part.entries), batch.life) == (True, 7, 2)
-    assert dict(part.times) == model.clock.copy_times()
-    assert dict(part.floor) == model.floor.copy_times()
-    disk.write(batch)
-    disk.tell(one, batch)
-    assert model.log.visible == model.log.end
-    assert not model.log.storage.replaced
-    assert model.durable_clock == model.clock
-    again = default(a_node(1, disk=disk))
-    assert state(again) == state(model)
-    assert again.floor == model.floor
-
-
-def test_a_second_reset_waits_until_the_first_is_on_disk():
-    one, two, three = a_node(1, stored=True), a_node(2), a_node(3)
-    write(two, "old")
-    linked(one, two).hang_up()
-    above(two, "k")
-    above(three, "j")
-    default(three).floor.rise(source(9), 5)
-    default(three).commit([(source(9), 5), *default(two).clock.items()])
-    until_reset(line := Line(one, two))
-    assert one.notices.warnings == [], "nothing was lost"
-    assert one.notices.news == [one.replaced.resets[0].summary]
-    line.hang_up()
-    line = Line(one, three)
-    for _ in range(20):
+    write(two, "deleted")
+    line = Line(one, two)
+    for _ in range(5):
+        save(one, disk)
         line.pass_on(0, 1)
-    assert len(one.replaced.resets) == 1
-    assert line.links[0].ended.code == Code.AFRESH
-    assert values(default(one)) == {"k": "peer's", "old": "v"}
     line.hang_up()
-    save(one)
-    Line(one, three).settle()
-    assert len(one.replaced.resets) == 2
+    assert values(default(a_node(1, disk=disk))) == {"deleted": "v"}
+    forget(default(two), "deleted")
+    write(two, "new", wall_ms=LATER)
+    until_reset(Line(one, two))
+    assert values(default(one)) == {"new": "v"}, "readers see it at once"
+    batch = one.durability.for_journal()
+    assert "default" not in [part.name for part in (batch.models if batch else ())]
+    disk.save(one, journal=True)
+    again = default(a_node(1, disk=disk))
+    assert (state(again), again.floor) == (state(default(two)), default(two).floor)

@@ -5,7 +5,7 @@ from support.scenes import WALL, node_id, pull, sessions
 from scuttled.models.map import Map
 from scuttled.replica.change import ORIGIN, SEAL_BYTES, SIGNED, make_change
 from scuttled.replica.hlc import Author
-from scuttled.replica.rejoin import Rejoin, Rejoined, rejoin
+from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.signatures import Verifier, bridged_source, change_of, id_of_key
 from scuttled.replica.update import STAMP_BYTES, TICKS_PER_MS, Instant, stamp
 from scuttled.replica.version_vector import Clock
@@ -128,12 +128,12 @@ def test_a_commit_is_ignored_in_a_session_with_a_doubted_update():
     assert ours.retry_ms() == WALL + 60_001  # it is requested again a minute later
 
 
-def test_updates_that_are_issued_again_after_a_reset_are_signed_again():
+def test_updates_keep_their_signatures_in_a_join():
     one, two, three = a_map(1), a_map(2), a_map(3)
     one.set("mine", "x")
     two.set("theirs", "y")
     whole = one.blank()
     pull(whole, two)
-    rejoin(one, whole, one.author, Rejoin.OWN, Rejoined("m", "two", WALL))
+    list(join(one, whole, Rejoined("m", "two", WALL)))
     three.receive(runs(one), LIMIT)
     assert three.to_json() == one.to_json() == {"mine": "x", "theirs": "y"}

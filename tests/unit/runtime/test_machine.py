@@ -2,15 +2,9 @@
 
 import ipaddress
 import os
-import socket
-from pathlib import Path
-from unittest.mock import Mock
 
-import pytest
-
-from scuttled.environment import Environment
 from scuttled.runtime import machine
-from scuttled.runtime.machine import local_addresses, machine_marks, memory_limit
+from scuttled.runtime.machine import local_addresses, memory_limit
 from scuttled.transport.streams import has_address
 
 MIB = 1 << 20
@@ -19,32 +13,6 @@ MIB = 1 << 20
 def write(path, text):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text)
-
-
-@pytest.mark.parametrize("found", [PermissionError, ["", ""]])
-def test_a_boot_id_that_can_not_be_read_counts_as_another_boot(monkeypatch, found):
-    assert Environment().boot_id() == Environment().boot_id()
-    monkeypatch.setattr(Path, "read_text", Mock(side_effect=found))
-    first, second = Environment().boot_id(), Environment().boot_id()
-    assert first != second
-    assert " " not in first, "storage splits what it notes at the first space"
-
-
-def test_a_machine_is_known_by_its_name_and_network_cards(tmp_path, monkeypatch):
-    for name, address, is_real in (
-        ("lo", "00:00:00:00:00:00", False),
-        ("docker0", "02:42:11:22:33:44", False),
-        ("eth0", "52:54:00:00:00:01", True),
-        ("ib0", "00:00:00:00:00:00", True),
-    ):
-        write(tmp_path / name / "address", f"{address}\n")
-        if is_real:
-            (tmp_path / name / "device").mkdir()
-    name = socket.gethostname().partition(".")[0]
-    monkeypatch.setattr(machine, "NETWORK", tmp_path)
-    assert machine_marks() == [name, "52:54:00:00:00:01"]
-    monkeypatch.setattr(machine, "NETWORK", tmp_path / "none")
-    assert machine_marks() == [name], "as in a container"
 
 
 def test_own_addresses_can_be_dialled_by_other_machines():

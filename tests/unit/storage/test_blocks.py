@@ -33,7 +33,7 @@ def restarted(storage, directory):
     """After a clean stop, which notes how many rows there are."""
     storage.close()
     again = opened(directory)
-    again.begin("boot", RNG.getrandbits)
+    again.begin(RNG.getrandbits)
     return again, begun(again)
 
 

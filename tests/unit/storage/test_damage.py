@@ -20,11 +20,11 @@ from support.stores import ME, RNG, Store, begun, opened, pieces, started
 
 from scuttled.errors import StorageError
 from scuttled.replica.checkpoint import Batch, ModelBatch
+from scuttled.replica.hlc import RANDOM_LIFE
 from scuttled.replica.update import NodeId
 from scuttled.storage import schema
 from scuttled.storage.directory import COMPANIONS, FILE, IDENTITY, LOCK, Directory, Identity
 from scuttled.storage.errors import Damaged, DiskError
-from scuttled.storage.storage import RANDOM_LIFE, StartResult
 from scuttled.transport import keys
 
 SCHEMA_1 = """
@@ -79,7 +79,8 @@ def test_a_database_of_schema_1_is_upgraded_even_after_a_kill(tmp_path, monkeypa
     db.close()
     for name in ("state", "killed"):
         storage = Store(tmp_path / name)
-        assert storage.begin("boot", RNG.getrandbits) == StartResult(Identity(ME.node_id, 3), [])
+        identity, warnings, _ = storage.begin(RNG.getrandbits)
+        assert (identity.node_id, identity.before, warnings) == (ME.node_id, 3, [])
         node = begun(storage)
         assert state(default(node)) == state(default(before))
         write(node, "more")
@@ -95,7 +96,7 @@ def database(tmp_path_factory):
     """The bytes of a database with rows, a block with holes, a clock and a floor."""
     directory = tmp_path_factory.mktemp("database")
     storage = opened(directory)
-    storage.begin("boot", RNG.getrandbits)  # only then a clean stop counts the rows
+    storage.begin(RNG.getrandbits)  # only then a clean stop counts the rows
     node = begun(storage)
     for names in (range(100), range(5)):
         for n in names:
@@ -136,7 +137,7 @@ LATEST = "WHERE place = (SELECT max(place) FROM entries)"
         ("DELETE FROM clocks", GONE),
         ("DELETE FROM floors", GONE),
         ("DELETE FROM models WHERE name = '_members'", GONE),
-        ("DELETE FROM meta WHERE key = 'run_sync'", GONE),
+        ("DELETE FROM meta WHERE key = 'unsigned'", GONE),
     ],
 )
 def test_changed_and_missing_rows_are_noticed(database, tmp_path, harm, finding):
@@ -168,7 +169,7 @@ def test_a_file_that_is_no_database_is_set_aside(tmp_path):
         aside = tmp_path / f"{FILE}.damaged-20231114T221320Z{suffix}"
         assert storage.damage.endswith(f"file is not a database: it was set aside as {aside}")
         assert aside.read_bytes() == b"x" * 50_000
-        identity = storage.begin("boot", RNG.getrandbits).identity
+        identity = storage.begin(RNG.getrandbits).identity
         assert (identity.node_id, identity.life >= RANDOM_LIFE) == (ME.node_id, True)
         assert list(storage.load()) == []
         storage.close()
@@ -203,9 +204,9 @@ def test_a_kill_while_a_database_is_set_aside_leaves_none_without_its_log(tmp_pa
     assert not (tmp_path / FILE).exists()
 
 
-def test_damage_of_the_journal_counts_until_a_start_has_taken_another_life(tmp_path):
+def test_damage_of_the_journal_is_reported_by_the_next_whole_start(tmp_path):
     storage, node = started(tmp_path)
-    storage.begin("boot", RNG.getrandbits)
+    storage.begin(RNG.getrandbits)
     write(node, "k")
     storage.append(node.durability.for_journal(), 0)
     storage.kill()
@@ -213,12 +214,12 @@ def test_damage_of_the_journal_counts_until_a_start_has_taken_another_life(tmp_p
         journal.seek(20)
         journal.write(b"\xff\xff")
     opened(tmp_path).kill()
-    begun_as = opened(tmp_path).begin("boot", RNG.getrandbits)
+    begun_as = opened(tmp_path).begin(RNG.getrandbits)
     assert begun_as.identity.life > 1
     assert "journal.0 is damaged" in begun_as.warnings[0]
     Store.open[-1].kill()
-    again = opened(tmp_path).begin("boot", RNG.getrandbits)
-    assert (again.identity.life, again.warnings) == (begun_as.identity.life, [])
+    again = opened(tmp_path).begin(RNG.getrandbits)
+    assert again.warnings == []
 
 
 def test_a_database_that_can_not_be_reached_is_not_damaged(tmp_path, monkeypatch):

@@ -7,14 +7,13 @@ import pytest
 import trio
 import trio.testing
 from support.scenes import WALL, default, write
-from support.stores import RNG, begun, opened, started
+from support.stores import RNG, begun, opened
 from support.volumes import fail_writes
 
 from scuttled.environment import Environment
 from scuttled.errors import StorageError
 from scuttled.replica.update import Instant
 from scuttled.simulation.machine import VirtualWorker
-from scuttled.storage.directory import Directory
 from scuttled.storage.errors import DiskError, Full, Locked
 from scuttled.storage.flusher import REPLACE_INTERVAL_S, Flusher, SmallFiles
 from scuttled.storage.journal import Journal
@@ -41,7 +40,7 @@ class Jumping(Environment):
 async def running(directory):
     """Start a node, and save it until the end of the block. Yields the node and its flusher."""
     storage = opened(directory)
-    storage.begin("boot", RNG.getrandbits)
+    storage.begin(RNG.getrandbits)
     node = begun(storage)
     flusher = Flusher(node, storage, Jumping())
     async with trio.open_nursery() as nursery:
@@ -157,45 +156,29 @@ async def test_a_full_disk_accepts_only_deletions(tmp_path, monkeypatch):
             node.durability.check_writable()
 
 
-async def test_a_node_that_starts_on_a_full_disk_relays_unsaved_updates(tmp_path):
-    storage, node = started(tmp_path)
-    storage.directory.mark()
-    Flusher(node, storage, Jumping())
-    assert node.durability.relays_unsaved
-
-
-async def test_nothing_unsaved_is_shown_without_a_mark_on_disk(tmp_path, monkeypatch, caplog):
+async def test_unsaved_updates_are_sent_only_while_the_disk_fails(tmp_path, monkeypatch, caplog):
     caplog.set_level("INFO")
-    async with running(tmp_path) as (node, flusher):
+    async with running(tmp_path) as (node, _):
         log = default(node).log
         with monkeypatch.context() as write_fails:
             fail_writes(write_fails)
-            with monkeypatch.context() as mark_fails:
-                mark_fails.setattr(Directory, "mark", raises(DiskError, "read-only file system"))
-                write(node, "k")
-                await trio.sleep(1)
-                assert node.durability.failure == "x: no space left on device"
-                assert (node.durability.relays_unsaved, log.visible, log.end) == (False, 0, 1)
-            await trio.sleep(1.5)
+            write(node, "k")
+            await trio.sleep(1)
+            assert node.durability.failure == "x: no space left on device"
             assert (node.durability.relays_unsaved, log.visible, log.durable) == (True, 1, 0)
-            assert flusher.storage.directory.marked
         await trio.sleep(1.5)
         assert node.durability.failure == ""
         assert (node.durability.relays_unsaved, log.durable) == (False, 1)
-        assert not flusher.storage.directory.marked
     for message in ("writes are rejected", "the disk accepts writes again"):
         assert caplog.text.count(message) == 1
 
 
 @pytest.mark.parametrize("works", [True, False])
-async def test_the_mark_is_removed_at_the_end_if_all_could_be_saved(tmp_path, monkeypatch, works):
+async def test_the_end_saves_what_is_left_or_says_how_much_is_lost(tmp_path, monkeypatch, works):
     fail_writes(monkeypatch)
     async with running(tmp_path) as (node, flusher):
-        assert not node.durability.relays_unsaved
-        before = node.author.life
         write(node, "k")
         await trio.sleep(1)
-        assert node.durability.relays_unsaved
     if works:
         monkeypatch.undo()
         flusher.save_remaining()
@@ -203,9 +186,7 @@ async def test_the_mark_is_removed_at_the_end_if_all_could_be_saved(tmp_path, mo
         with pytest.raises(StorageError, match="1 updates are not on disk"):
             flusher.save_remaining()
     flusher.storage.close()
-    storage = opened(tmp_path)
-    assert (storage.begin("boot", RNG.getrandbits).identity.life == before) is works
-    assert default(begun(storage)).count == works
+    assert default(begun(opened(tmp_path))).count == works
 
 
 async def test_small_files_are_replaced_in_order_and_changes_meanwhile_together(tmp_path):
@@ -226,22 +207,3 @@ async def test_small_files_are_replaced_in_order_and_changes_meanwhile_together(
     assert (tmp_path / "names").read_text() == "a b c d"
     with pytest.raises(StorageError, match="the daemon is stopping"):
         files.save("names", lambda: "").result(0)
-
-
-async def test_the_mark_stays_until_what_came_during_the_write_is_saved(tmp_path, monkeypatch):
-    save, late, unsaved = Storage.write, iter(["late"]), []
-
-    def save_slowly(self, *batch):
-        save(self, *batch)
-        for key in late:
-            write(node, key)
-
-    async with running(tmp_path) as (node, flusher):
-        with monkeypatch.context() as patch:
-            fail_writes(patch)
-            write(node, "k")
-            await trio.sleep(1)
-        monkeypatch.setattr(Storage, "write", save_slowly)
-        flusher.storage.unmark = lambda: unsaved.append(node.durability.rows_unsaved)
-        await trio.sleep(3)
-    assert unsaved == [0]

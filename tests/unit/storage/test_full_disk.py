@@ -90,15 +90,14 @@ def test_a_volume_that_other_files_fill_takes_deletions_and_starts(small):
 
 
 def test_a_new_identity_on_a_full_volume_is_saved_once_there_is_room(small):
-    """Until then a mark says that this run may forget."""
     storage, node = started(small)
     assert save(node, storage)
     storage.kill()
     (small / "reserve").unlink()
     filler = fill(small)
     storage = opened(small)
-    begun_as = storage.begin("boot", RNG.getrandbits, node_id(7)).identity
-    assert (begun_as.node_id, storage.directory.marked) == (node_id(7), True)
+    begun_as = storage.begin(RNG.getrandbits, node_id(7)).identity
+    assert begun_as.node_id == node_id(7)
     node = begun(storage)
     node.author.node_id = begun_as.node_id
     node.author.begin_life(begun_as.life)
@@ -106,12 +105,10 @@ def test_a_new_identity_on_a_full_volume_is_saved_once_there_is_room(small):
     assert not save(node, storage)
     filler.unlink()
     assert save(node, storage)
-    storage.unmark()
     storage.close()
     again = opened(small)
-    assert not again.directory.marked
     assert (again.identity().node_id, again.identity().life) == (node_id(7), begun_as.life)
-    assert again.begin("boot", RNG.getrandbits, node_id(7)).warnings == []
+    assert again.begin(RNG.getrandbits, node_id(7)).warnings == []
 
 
 def test_no_file_is_mapped_on_btrfs(tmp_path, monkeypatch):

@@ -19,7 +19,7 @@ class Run:
 
     def __init__(self, directory):
         self.storage = Store(directory)
-        self.warnings = " ".join(self.storage.begin("boot", RNG.getrandbits).warnings)
+        self.warnings = " ".join(self.storage.begin(RNG.getrandbits).warnings)
         self.node = begun(self.storage)
         self.file = self.storage.next_file
 

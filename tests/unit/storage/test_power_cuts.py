@@ -27,7 +27,7 @@ def cuts(directory, level, rng, count=6):
     """The states of a node after each of its last writes, the size of the journal before the last
     one, and a copy of its files. The database is written now and then."""
     storage = opened(directory, level)
-    storage.begin("before", RNG.getrandbits)
+    storage.begin(RNG.getrandbits)
     node = begun(storage)
     for number in range(count):
         storage.save(node)
@@ -57,8 +57,8 @@ def lose(file, rng):
     file.write_bytes(data)
 
 
-@pytest.mark.parametrize(("level", "boot"), [("full", "after"), ("off", "before")])
-def test_acknowledged_writes_outlive_a_kill_and_at_full_a_power_cut(tmp_path, level, boot):
+@pytest.mark.parametrize("level", ["full", "off"])
+def test_acknowledged_writes_outlive_a_kill_and_at_full_a_power_cut(tmp_path, level):
     """The last write may be cut off; those before it are there."""
     rng = random.Random(1)
     for states, acknowledged, file in cuts(tmp_path / "state", level, rng):
@@ -67,7 +67,6 @@ def test_acknowledged_writes_outlive_a_kill_and_at_full_a_power_cut(tmp_path, le
             os.truncate(file, end)
             copy = file.parent
             storage = Store(shutil.copytree(copy, copy.with_name(f"{copy.name}-{end}")), level)
-            assert not storage.may_have_forgotten(boot)
             assert state(default(begun(storage))) == expected
 
 
@@ -78,23 +77,18 @@ def test_a_power_cut_without_full_sync_leaves_an_older_state(tmp_path, level):
         lose(file, rng)
         storage = Store(file.parent, level)
         assert not storage.damage
-        assert storage.may_have_forgotten("after")
         assert state(default(begun(storage))) in states
-        storage._meta.pop("places")  # or the copy is noticed first
-        after = storage.begin("after", RNG.getrandbits)
-        assert after.identity.life == 2
-        assert "the machine crashed or lost power" in after.warnings[0]
 
 
 @pytest.mark.parametrize("level", ["normal", "off"])
 def test_a_start_is_synced_before_anything_is_written(tmp_path, level):
-    """Else a power cut takes the note together with the writes, and the last stop looks clean."""
+    """Else a power cut could take the name of this start, and leave its journal."""
     first = Store(tmp_path / "state", level)
-    first.begin("first", RNG.getrandbits)
+    first.begin(RNG.getrandbits)
     first.close()
     storage, statements = Store(tmp_path / "state", level), []
     storage._db.db.set_trace_callback(statements.append)
-    storage.begin("second", RNG.getrandbits)
+    storage.begin(RNG.getrandbits)
     now, levels = level, set()
     for statement in statements:
         if statement.startswith("PRAGMA synchronous = "):
@@ -103,9 +97,3 @@ def test_a_start_is_synced_before_anything_is_written(tmp_path, level):
             levels.add(now)
     assert levels == {"full"}
     assert now == ("normal" if level == "off" else "full"), "checkpoints are always synced"
-    synced = (tmp_path / "state" / WAL).stat().st_size
-    write(node := begun(storage), "k", "1")
-    storage.save(node)
-    lost = shutil.copytree(tmp_path / "state", tmp_path / "lost", ignore=NO_SHM)
-    os.truncate(lost / WAL, synced)
-    assert Store(lost, level).may_have_forgotten("third")

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 from support.nodes import MemoryDisk
-from support.scenes import NOW, TICKS, WALL, a_node, default, entries, put, source, state, write
+from support.scenes import TICKS, WALL, a_node, default, entries, put, source, state, write
 from support.stores import ME, Store, begun, opened, pieces, started
 
 from scuttled.errors import CantCreate, StorageError
@@ -130,7 +130,7 @@ def test_models_keep_entries_clocks_and_floors_apart(tmp_path):
     storage.write(Batch([rest], 1))
     new = pieces((9, two, b"new" * 5))
     replacing = ModelBatch("c", "map", new, [(two, 7)], 10, 2, live=1, floor=[(two, 1)])
-    storage.write(Batch([replacing._replace(replace=True)], 1))
+    storage.write(Batch([replacing._replace(replace=True, whole_clocks=True)], 1))
     assert {m.name: (m.records, m.clock, m.floor) for m in storage.load()} == {
         "a": ([b"old" * 5] * 9, {one: 5}, {one: 2}),
         "b": ([], {one: 5}, {one: 4}),
@@ -220,7 +220,7 @@ def test_the_journal_of_a_lost_database_is_not_used(tmp_path):
 def test_a_new_life_is_in_the_identity_file_before_it_is_in_the_database(tmp_path):
     storage, node = started(tmp_path)
     storage.save(node)
-    node.peer_clock(default(node), {node.author.source: TICKS + 1}, NOW)
+    node.note_lost_storage(WALL)
     (tmp_path / "identity.new").mkdir()
     batch = node.durability.for_database()
     with pytest.raises(StorageError, match=r"can't write .*identity: Is a directory"):
@@ -231,3 +231,19 @@ def test_a_new_life_is_in_the_identity_file_before_it_is_in_the_database(tmp_pat
     assert storage.directory.read_identity().life == 2
     storage.close()
     assert opened(tmp_path).identity().life == 2
+
+
+def test_folds_are_saved_in_order_and_replace_the_rows_of_their_sources(tmp_path):
+    storage, node = started(tmp_path)
+    model = default(node)
+    for first in (1, 10):
+        model.commit([(source(9, life), TICKS) for life in range(first, first + 9)])
+        storage.save(node)
+        model.fold(model.clock.copy_times())
+        storage.save(node)
+    (saved,) = [each for each in storage.load() if each.name == "default"]
+    assert (saved.clock, len(saved.clock)) == (model.clock.copy_times(), 1)
+    assert saved.folds == [fold.packed for fold in model.folds.known]
+    storage._database.db.execute("DELETE FROM folds WHERE number = 1")
+    with pytest.raises(StorageError, match="corrupt data in the folds of default"):
+        list(storage.load())

@@ -1,11 +1,10 @@
-"""Rollback detection: a node that was reset to a snapshot recovers its lost writes."""
+"""Lives: a node that was set back to a snapshot uses no source twice, and recovers its writes."""
 
 import copy
 import random
 
 import pytest
 from support.nodes import MemoryDisk
-from support.own_types import Longest
 from support.scenes import (
     WALL,
     Line,
@@ -15,9 +14,7 @@ from support.scenes import (
     entries,
     linked,
     node_id,
-    put,
     receive,
-    record,
     save,
     source,
     state,
@@ -25,13 +22,9 @@ from support.scenes import (
     write,
 )
 
-from scuttled.models.map import Map
-from scuttled.node.rollback_detection import PEER_LIFE_MAX, RollbackDetection
+from scuttled.node.lives import LIVES_MAX, PastLives
 from scuttled.node.timekeeping import JUMP_MS
-from scuttled.replica.change import slot_of
-from scuttled.replica.hlc import LIFE_MAX, Author
-from scuttled.replica.sources import SOURCES_MAX
-from scuttled.replica.update import TICKS_PER_MS, Instant, timestamp_of
+from scuttled.replica.update import Instant, source_text, timestamp_of
 
 
 class Site:
@@ -40,6 +33,7 @@ class Site:
     def __init__(self):
         self.disks = [MemoryDisk(node_id(1)), MemoryDisk(node_id(2))]
         self.now = at(1.0)
+        self.lives = 1
         self.nodes = [self.begun(0), self.begun(1)]
 
     def begun(self, index):
@@ -73,23 +67,12 @@ class Site:
 
     def set_back(self, snapshot):
         self.disks[0] = copy.deepcopy(snapshot)
+        self.disks[0].life = self.lives = self.lives + 100  # a start chooses one at random
         self.nodes[0] = self.begun(0)
-
-
-def with_a_snapshot():
-    """Return a site and a snapshot of its first node, which has written since without a link."""
-    site = Site()
-    site.write("before")
-    site.meet()
-    snapshot = copy.deepcopy(site.disks[0])
-    site.pass_time(60)
-    site.write("since")
-    return site, snapshot
 
 
 @pytest.mark.parametrize("written", [(), ("default",), ("other",), ("default", "other")])
 def test_writes_since_the_snapshot_are_recovered_from_a_peer(written):
-    """A write before they meet hides from the clock of its model what that has lost."""
     site = Site()
     for node in site.nodes:
         node.create("other", "map")
@@ -111,90 +94,47 @@ def test_writes_since_the_snapshot_are_recovered_from_a_peer(written):
         assert values(ours).keys() == {*before, "since", *["after"] * (name in written)}
         assert state(ours) == state(theirs)
         assert not list(theirs.history(theirs.clock)), "the clock covers all updates"
-    assert (one.author.life, two.members.known[node_id(1)].life) == (2, 2)
-    assert "a peer has newer updates" in one.notices.warnings[0]
+    assert two.members.known[node_id(1)].life == one.author.life
 
 
-def test_a_write_after_the_reset_outranks_lost_ones_although_the_clock_was_reset_too():
-    site, snapshot = with_a_snapshot()
-    site.meet()
-    site.now = site.now._replace(wall_ms=site.now.wall_ms - 50_000)
-    site.set_back(snapshot)
-    site.write("since", "after")
-    site.meet()
-    for node in site.nodes:
-        assert values(default(node), site.now.wall_ms) == {"before": "v", "since": "after"}
-
-
-def test_only_what_this_run_has_written_to_slots_is_written_again():
-    """Again, a drop would delete what others have written since, and other types might count an
-    update twice."""
-    author = Author(node_id(1), now_ms=lambda: WALL + 1000)
-    names = ("kept", "idle", "full", "dropped", "_rows")
-    kept, idle, full, dropped, rows = (Map(name, author) for name in names)
-    longest = Longest("longest", author)
-    for model in (kept, idle, full):
-        put(model, "before")
-    models = (kept, idle, full, dropped, rows, longest)
-    past = RollbackDetection({model.name: model for model in models}, author)
-    past.begin(WALL + 1000)
-    lost = (WALL + 500) * TICKS_PER_MS
-    receive(kept, record("lost", lost), by=1)
-    for model in (kept, full, rows):
-        put(model, "new", wall_ms=WALL + 1000)
-    full.clock.merge([(source(2, life), 1) for life in range(1, SOURCES_MAX)])
-    dropped.drop(WALL + 1000)
-    longest.say("WORD")
-    changed = past.give_up({author.source: lost}, WALL + 2000, lost)
-    assert changed == [kept, full, dropped, rows, longest]
-    again = [(m, slot_of(r)) for m in changed for _, r, by in entries(m.log) if by == author.source]
-    assert again == [(kept, b"new")]
-    assert past.complete_until(kept) == 0, "of its new life"
-
-
-def test_a_clock_that_goes_back_a_little_is_no_reset():
-    """Steps of less than JUMP_MS are not noticed."""
-    site = Site()
-    node = site.nodes[0]
-    for step_ms in (0, 60_000, 1 - JUMP_MS):
-        site.now = Instant(site.now.mono_s, site.now.wall_ms + step_ms)
-        node.check_clock(site.now, site.now.mono_s)
-    site.write("first")
-    known = default(node).clock.copy_times()
-    site.write("second")
-    node.peer_clock(default(node), known, site.now)
-    assert (node.author.life, list(node.notices.warnings)) == (1, [])
-
-
-def test_the_clock_is_lowered_if_a_peer_knows_more_and_links_stay_up():
-    """A peer's message ends no other link, whether it is true or not (I8)."""
-    site, snapshot = with_a_snapshot()
-    known = default(site.nodes[0]).clock.copy_times()
-    site.pass_time(60)
-    site.set_back(snapshot)
-    site.write("after")
-    node = site.nodes[0]
-    line = linked(node, site.nodes[1], site.now)
-    node.peer_clock(default(node), known, site.now)
-    site.save()
-    (saved,) = [model for model in site.disks[0].load() if model.name == "default"]
-    assert saved.clock == default(node).clock.copy_times()
-    line.settle(site.now)
-    assert node.author.life == 2
-    assert line.up
-
-
-@pytest.mark.parametrize(
-    ("known_life", "life"),
-    [(7, 8), (PEER_LIFE_MAX - 1, PEER_LIFE_MAX), (PEER_LIFE_MAX, 2), (LIFE_MAX, 2)],
-)
-def test_the_next_life_is_above_those_that_a_peer_knows(known_life, life):
-    """Except if too few lives would be left."""
-    assert LIFE_MAX - PEER_LIFE_MAX == 1 << 28
+@pytest.mark.parametrize(("step_ms", "life"), [(JUMP_MS + 1, 2), (JUMP_MS - 1, 1), (-60_000, 1)])
+def test_a_clock_that_jumps_forward_begins_a_new_life(step_ms, life):
+    """The machine may have been resumed from a snapshot with its memory."""
     node = a_node(1)
-    known = {node.author.source: node.author.hlc.last + 1, source(1, known_life): 1}
-    node.peer_clock(default(node), known, at(1.0))
-    assert node.author.life == life
+    node.check_clock(at(0), 0.0)
+    node.check_clock(Instant(0.0, WALL + step_ms), 0.0)
+    assert node.author.life == node.members.known[node_id(1)].life == life
+
+
+def test_a_running_node_that_was_set_back_begins_a_new_life_at_a_peer_that_knows_more():
+    """What it wrote before it knew is below the peer's clock, and is sent all the same."""
+    node, resumed, peer = a_node(1), a_node(1), a_node(2)
+    write(node, "lost", wall_ms=WALL + 5000)
+    linked(node, peer).hang_up()
+    write(resumed, "after", wall_ms=WALL + 1000)
+    assert linked(resumed, peer).up
+    assert resumed.author.life == 2
+    assert "a peer has newer updates" in resumed.notices.warnings[0]
+    assert values(default(peer)) == values(default(resumed)) == {"lost": "v", "after": "v"}
+
+
+def test_a_position_of_an_earlier_life_is_valid_as_far_as_the_log_was_found():
+    disk = MemoryDisk(node_id(1))
+    node = a_node(1, disk=disk)
+    write(node, "saved")
+    save(node, disk)
+    write(node, "lost")
+    disk.life = 2
+    again = a_node(1, disk=disk)
+    lives = PastLives(again.durability.lives.text)
+    positions = (0, 1, 2, default(again).log.end, default(again).log.end + 1)
+    valid = [lives.is_valid(source_text(source(1)), "default", each) for each in positions]
+    assert valid == [True, True, False, True, False]
+    assert not lives.is_valid(source_text(source(1, 3)), "default", 0)
+    for life in range(2, LIVES_MAX + 2):
+        assert lives.is_valid(source_text(source(1)), "default", 1)
+        lives.note_end(source(1, life), again.models)
+    assert not lives.is_valid(source_text(source(1)), "default", 1)
 
 
 def seeds(count, most):
@@ -217,10 +157,9 @@ def test_a_node_that_is_reset_often_converges_with_its_peer(seed):
             case 3:
                 site.meet()
             case 4:
-                site.meet()  # rollback_detection explains why a run has to meet a peer
+                site.save()
                 snapshots.append(copy.deepcopy(site.disks[0]))
             case 5:
-                site.meet()
                 site.pass_time(5)
                 del snapshots[rng.randrange(len(snapshots)) + 1 :]  # what is set back has no future
                 site.set_back(snapshots[-1])
