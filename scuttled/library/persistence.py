@@ -5,10 +5,9 @@
     NAME.model   a model, as `save` writes it
     ended        the state at the last clean end: | crc32, 8 digits | space | JSON | newline |
 
-A program with a new identity at each start would be a new source each time, and a clock has room
-for a limited number of them. But a program may only continue as the same source if it has forgotten
-nothing that a peer may have received from it. It therefore keeps its life if the last run ended
-cleanly and left exactly these files in this place. Otherwise it takes a new random life:
+Like a daemon, a program writes as a new, random life at each start, since its disk may have been
+set back. Its earlier lives are folded (replica/folds). `ended` only serves to tell the program that
+the state may be older than its last writes:
 
     the program was killed                                    the lock is marked
     the directory was copied, or restored from a backup       inodes or times differ
@@ -31,9 +30,10 @@ from scuttled.models.registry import check_name
 from scuttled.node.clock_repair import RESTAMP_MARGIN_MS, take_back
 from scuttled.node.timekeeping import CATCH_UP_MS
 from scuttled.replica.default_author import new_author, same_author, wall_ms
+from scuttled.replica.folds import FOLD_AT, FOLD_SOURCES_MAX, is_fold_name
 from scuttled.replica.hlc import Author, random_life
 from scuttled.replica.scuttlebutt import Scuttlebutt
-from scuttled.replica.update import TICKS_PER_MS, TIMESTAMP_MAX
+from scuttled.replica.update import TICKS_PER_MS, TIMESTAMP_MAX, node_of
 from scuttled.storage.directory import FILE as DATABASE
 from scuttled.storage.directory import Directory, Identity
 from scuttled.units import format_duration
@@ -56,9 +56,9 @@ class _LastRun(NamedTuple):
 class StateDirectory:
     """The state directory of one program, which locks it until `close` or the end of `with`.
 
-    `author` is the author of its models. It is the same at each start, if that is safe. Otherwise
-    it has a new life, and `renewed` says why; it is "" if the life is unchanged. To sign updates,
-    pass an author that does.
+    `author` is the author of its models. It has the same id at each start, and a new life.
+    `renewed` says why the state may lack earlier writes, or is "". To sign updates, pass an author
+    that does.
 
     Raises CantCreate if the directory is in use or cannot be created, UsageError if it belongs to
     another author, and DataError if it belongs to a daemon.
@@ -95,10 +95,10 @@ class StateDirectory:
     def _choose_author(
         self, author: Author | None, identity: Identity | None, last_run: _LastRun | None
     ) -> Author:
-        """Return the author to write as: the known identity, with a new life if needed."""
+        """Return the author to write as: the known id, with a new life."""
         if identity is None:
             return author or new_author()
-        life = random_life(secrets.randbits) if self.renewed else identity.life
+        life = random_life(secrets.randbits)
         if author is None:
             author = same_author(identity.node_id, life)
         elif author.node_id == identity.node_id:
@@ -112,7 +112,7 @@ class StateDirectory:
         return author
 
     def _why_renewed(self, last_run: _LastRun | None) -> str:
-        """Return why a new life is needed, or "" if the last one can continue."""
+        """Return why the state may lack earlier writes, or "" if nothing points to that."""
         if self._directory.marked:
             return "the last program did not close the directory: its latest writes may be lost"
         if last_run is None:
@@ -142,6 +142,7 @@ class StateDirectory:
             file = self.path / f"{name}{SUFFIX}"
             if file.exists():
                 load(model, file, future=True)
+                self._fold_earlier_lives(model)
             self._models[name] = model
             if self.ahead_ms:
                 warnings.warn(
@@ -154,6 +155,17 @@ class StateDirectory:
         if not isinstance(opened, kind):
             raise UsageError(f"'{name}' is open as a {opened.data_type}, not a {kind.data_type}")
         return opened
+
+    def _fold_earlier_lives(self, model: Scuttlebutt) -> None:
+        """Keep the clock of a model short, even if the program never meets a daemon."""
+        now = wall_ms() * TICKS_PER_MS
+        ended = [
+            (source, time)
+            for source, time in model.clock.items()
+            if (node_of(source) == self.author.node_id or is_fold_name(source)) and time <= now
+        ]
+        if len(ended) > FOLD_AT:
+            model.fold(dict(ended[:FOLD_SOURCES_MAX]))
 
     @property
     def ahead_ms(self) -> int:
@@ -179,9 +191,6 @@ class StateDirectory:
     def save(self) -> None:
         """Write all open models to disk. Each file is replaced as a whole."""
         self._check_open()
-        identity = self._directory.read_identity()
-        if identity is None or identity.life != self.author.life:
-            self._write_identity()  # a peer knew later updates of this author, so its life changed
         for name, model in self._models.items():
             data = dump(model)
             replace_file(self.path / f"{name}{SUFFIX}", data)
@@ -199,8 +208,7 @@ class StateDirectory:
     def close(self) -> None:
         """Save all models and unlock the directory. Does nothing if it is already closed.
 
-        The models can still be used. But they are no longer saved, and writes use another life. If
-        saving fails, the next program takes a new life.
+        The models can still be used. But they are no longer saved, and writes use another life.
         """
         if self._closed or os.getpid() != self._pid:
             return  # a forked child leaves the directory to its parent

@@ -33,7 +33,7 @@ from scuttled.membership.addresses import OFFERED_MAX
 from scuttled.models.map import Map
 from scuttled.printable import one_line
 from scuttled.replica.change import BYTES, DELETED, JSON, Slot, parse
-from scuttled.replica.folds import TIME, is_fold_name, pack_times
+from scuttled.replica.folds import FOLD_AT, TIME, is_fold_name, pack_times
 from scuttled.replica.hlc import LIFE_MAX, Author
 from scuttled.replica.update import (
     NODE_ID_BYTES,
@@ -98,7 +98,6 @@ FORGET_AFTER_MS = 7 * 86_400_000
 
 FORGOTTEN = "other nodes had forgotten this node: it announces itself again"
 
-FOLD_AT = 64  # inactive sources in a clock, which are then folded
 # Younger deletions are not collected, since watchers may be this far behind.
 COLLECT_AGE_MS = 60_000
 

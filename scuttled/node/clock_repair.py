@@ -257,7 +257,6 @@ class _ModelRepair:
             state.floor.merge(model.floor.items())
         elif isinstance(model, Slots) and not self._has_future_floor:
             self.given_up = GivenUpClock(model, times, model.floor.copy_times(), self._removed)
-        state.unclaimed = self.unclaimed
         return model.become(state)
 
     def write(self, updates: list[_Rewrite], wall_ms: int) -> list[_Rewrite]:
@@ -316,7 +315,6 @@ class GivenUpClock:
             return False
         model.clock.merge(self.times.items())
         model.floor.merge(self.floor.items())
-        model.unclaimed = False
         return True
 
 
@@ -362,7 +360,6 @@ class ReplacedStates:
 
     def regain_clocks(self) -> list[Scuttlebutt]:
         """Restore the clocks that were given up and are true again. Returns their models."""
-        waiting = self.given_up
-        ready = [given_up for given_up in waiting if given_up.is_truthful()]
-        self.given_up = [given_up for given_up in waiting if given_up.slots]
+        ready = [given_up for given_up in self.given_up if given_up.is_truthful()]
+        self.given_up = [given_up for given_up in self.given_up if given_up.slots]
         return [given_up.model for given_up in ready if given_up.restore()]

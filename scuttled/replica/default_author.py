@@ -43,7 +43,7 @@ def new_author(
 
 
 def same_author(node_id: NodeId, life: int) -> Author:
-    """Return an author that wrote before as `life`, and has forgotten nothing of that (I5)."""
+    """Return an author of a program, under a life that has not written before (I5)."""
     author = Author(node_id, life, now_ms=wall_ms, is_guest=True)
     author.next_life = partial(random_life, secrets.randbits)
     _renew_in_forks()

@@ -24,9 +24,12 @@ from zlib import crc32
 
 from scuttled.replica.update import NODE_ID_BYTES, SOURCE_BYTES, Source
 
+FOLD_AT = 64  # a clock with more inactive sources is folded
 FOLD_SOURCES_MAX = 4096  # in one list
 FOLDED_MAX = 5_000_000  # in all lists of a model
-RECENT_NAMES = 32  # see `Folds.summary`
+# Names in `Folds.summary`, which has to fit into a CLOCK.
+RECENT_NAMES = 32
+ROOTS_MAX = 1000
 NAME_SUFFIX = b"\xff" * (SOURCE_BYTES - NODE_ID_BYTES)  # no node has this life
 
 TIME = Struct(">12sQ")  # source, timestamp
@@ -115,7 +118,8 @@ class Folds:
         included = {name for fold in self.known for name in self._included(fold)}
         recent = self.known[-RECENT_NAMES:]
         older = self.known[:-RECENT_NAMES]
-        return [fold.name for fold in older if fold.name not in included] + [f.name for f in recent]
+        roots = [fold for fold in older if fold.name not in included][-ROOTS_MAX:]
+        return [fold.name for fold in roots + recent]
 
 
 NO_FOLDS = Folds()  # of version vectors that belong to no model; it stays empty

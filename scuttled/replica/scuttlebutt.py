@@ -119,8 +119,6 @@ class Scuttlebutt(SourceLimits, ABC):
         self.joins = 0
         # False while a daemon knows that it was never linked. Only `_members` records that.
         self.was_linked = True
-        # True if the model holds updates that its clock does not claim: see node/clock_repair.
-        self.unclaimed = False
         # Peers are asked to save updates below this log position at once: see `hurry`.
         self.urgent_to = 0
         # `_compact` runs when the log holds this many entries.

@@ -48,7 +48,7 @@ def test_acknowledged_writes_survive_kills(fleet, sync, kills):
             held = {key: int(value) for key, value in client.items()}
         lost = {key: number for key, number in acknowledged.items() if held.get(key, -1) < number}
         assert not lost, f"after kill {kill}"
-    assert "continuing as life" not in daemon.log(), "a kill is no reason for a new source"
+    assert "writes may be missing" not in daemon.log(), "a kill is no damage"
 
 
 @pytest.mark.parametrize("kills", [3, pytest.param(60, marks=pytest.mark.long)])
@@ -82,4 +82,4 @@ def test_loads_deletions_and_drops_survive_kills(fleet, kills):
         daemon.start()
         with daemon.client() as client:
             assert dict(client.items(model="m")) == expected, f"after kill {kill}"
-    assert "continuing as life" not in daemon.log()
+    assert "writes may be missing" not in daemon.log(), "a kill is no damage"

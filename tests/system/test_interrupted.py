@@ -46,7 +46,7 @@ def test_a_signal_interrupts_a_long_start(notifying, systemd):
     systemd.until("EXTEND_TIMEOUT_USEC")
     assert notifying.stop() == 0
     assert not any("READY" in fields for fields in systemd.pending())
-    assert notifying.start().ask("status")["life"] == 1, "nothing was forgotten"
+    assert notifying.start().ask("status")["problems"] == []
     assert notifying.text("get", f"key/{KEYS - 1}") == f"value {KEYS - 1}"
 
 

@@ -291,8 +291,8 @@ def _checksum_line(cursor: bytes) -> bytes:
 _STYLES = {"set": "32", "del": "31", "expire": "33", "event": "36", "reset": "35", "live": "2"}
 _COMMAND_TIMEOUT_S = 86400.0  # default of --command-timeout
 
-# A JSON line omits a longer clock (about 100 sources). A cursor file always has the clock.
-_CLOCK_CHARS_MAX = 4096
+# A JSON line omits a longer clock (about 180 sources). A cursor file always has the clock.
+_CLOCK_CHARS_MAX = 8192
 _VALUE_WIDTH_MIN = 20  # in columns, however long the key is
 
 

@@ -12,11 +12,12 @@ from itertools import combinations
 from typing import NamedTuple
 
 from scuttled.errors import RemoteProtocolError
-from scuttled.membership.membership import FOLD_AT, NodeSettings
+from scuttled.membership.membership import NodeSettings
 from scuttled.node.node import DEFAULT_MODEL, Node
 from scuttled.protocol.host import End
 from scuttled.protocol.messages import Code
 from scuttled.replica.change import CLEAR, TEXT
+from scuttled.replica.folds import FOLD_AT
 from scuttled.replica.hlc import Author
 from scuttled.replica.update import TICKS_PER_MS, Instant, make_source, timestamp_of
 from scuttled.simulation.history import History, Violation, Witness

@@ -1,4 +1,4 @@
-"""A program that starts again is the same author, if it can't have forgotten anything (I5)."""
+"""A program that starts again is the same author, in a new life (I5)."""
 
 import os
 import shutil
@@ -11,6 +11,8 @@ from support.mutate import flipped
 
 from scuttled import Counter, Map, Set, StateDirectory, load, new_author, save, signing_author
 from scuttled.errors import DataError, UsageError
+from scuttled.library import persistence
+from scuttled.replica.default_author import wall_ms
 
 
 def run_once(path, key="k"):
@@ -26,11 +28,17 @@ def kill(state):
     state._closed = True
 
 
-def test_a_program_that_ends_in_order_stays_the_same_source(tmp_path):
-    assert len({run_once(tmp_path, f"k{n}") for n in range(5)}) == 1
+def test_each_start_is_a_new_life_of_one_author_and_the_clock_stays_short(tmp_path, monkeypatch):
+    """Nothing would show that its whole disk was set back to a snapshot."""
+    monkeypatch.setattr(persistence, "FOLD_AT", 2)
+    monkeypatch.setattr(persistence, "wall_ms", lambda: wall_ms() + 1)
+    sources = {run_once(tmp_path, f"k{n}") for n in range(9)}
+    assert (len(sources), len({source[:8] for source in sources})) == (9, 1)
     with StateDirectory(tmp_path) as state:
         model = state.open(Map, "m")
-        assert (len(model), len(model.clock), state.renewed) == (5, 1, "")
+        assert (len(model), state.renewed) == (9, "")
+        assert len(model.clock) <= 3
+        assert all(model.clock[source] for source in sources)
 
 
 def test_new_writes_win_though_the_clock_was_set_back(tmp_path):
@@ -110,7 +118,7 @@ def restore_one(path):
         (lambda path: (path / "ended").write_text("00000000 {}\n"), "is missing or damaged"),
     ],
 )
-def test_a_program_that_may_have_forgotten_takes_a_new_life(tmp_path, happens, reason):
+def test_a_program_that_may_have_forgotten_learns_why(tmp_path, happens, reason):
     path = tmp_path / "state"
     before = run_once(path)
     happens(path)
@@ -118,9 +126,8 @@ def test_a_program_that_may_have_forgotten_takes_a_new_life(tmp_path, happens, r
         assert reason in state.renewed
         assert state.author.node_id == before[:8]
         assert state.author.life >= 2**31
-        life = state.author.life
     with StateDirectory(path) as state:
-        assert (state.author.life, state.renewed) == (life, "")
+        assert state.renewed == ""
 
 
 def test_without_its_identity_a_program_is_a_new_node_with_the_same_models(tmp_path):
@@ -185,7 +192,7 @@ def test_writes_after_close_have_another_source_and_are_not_saved(tmp_path):
     with pytest.raises(UsageError, match="is closed"):
         state.save()
     with StateDirectory(tmp_path) as again:
-        assert again.author.source == source
+        assert again.author.node_id == source[:8]
         assert again.open(Map, "m") == {}
 
 
@@ -224,7 +231,7 @@ def test_a_signing_author_is_kept_and_another_one_is_refused(tmp_path):
     with pytest.raises(UsageError, match="belongs to author"):
         StateDirectory(tmp_path, new_author())
     with StateDirectory(tmp_path, signing_author(seed)) as state:
-        assert (state.author.source, state.renewed) == (source, "")
+        assert (state.author.node_id, state.renewed) == (source[:8], "")
         assert state.open(Map, "m") == {"k": 1}
     with pytest.raises(UsageError, match="invalid seed: 31 bytes, expected 32"):
         signing_author(seed[1:])

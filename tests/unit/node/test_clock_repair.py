@@ -277,7 +277,6 @@ def test_a_clock_is_taken_back_once_others_have_written_their_updates_again():
     assert one.floor.copy_times() == {sane.source: sane.timestamp - 1}
     assert all(time <= LIMIT or time > ISSUED for _, time in one.clock.items())
     assert not replaced[0].given_up
-    assert not one.unclaimed
 
 
 def test_an_old_value_in_the_place_of_a_removed_update_brings_no_clock_back():
