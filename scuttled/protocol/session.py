@@ -55,6 +55,7 @@ from math import inf
 from scuttled.protocol.handshake import check_floor, rejoining_end
 from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage, Have, Reset
 from scuttled.protocol.progress import Flight, Receipts
+from scuttled.replica.arrival_log import SEGMENT_ENTRIES
 from scuttled.replica.folds import NO_FOLDS
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.sources import SOURCES_MAX, check_sources, check_together
@@ -476,7 +477,10 @@ class Session:
             if self.cursor < log.tail.first:
                 # A full segment that the peer's clock covers costs one comparison; its entries are
                 # not read.
-                self.cursor = log.skip_known(self.cursor, limit, theirs)
+                before, self.cursor = self.cursor, log.skip_known(self.cursor, limit, theirs)
+                if before < self.cursor < log.tail.first and theirs.folded:
+                    scanned += SEGMENT_ENTRIES  # the next segment may have to be abbreviated first
+                    continue
             piece = log.piece(self.cursor, limit)
             scanned += len(piece.records) + 1  # an empty piece is work, too
             known = theirs.stamps(piece.sources)

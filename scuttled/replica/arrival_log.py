@@ -14,9 +14,9 @@ it keeps only its entries and their positions, and is merged into the previous s
 small. The work per update is therefore constant, no reader is renumbered, and the log is never
 rewritten as a whole. (CouchDB's by-sequence index has the same shape.)
 
-A closed segment knows the newest stamp of each of its sources, as long as these are few. If a
-peer's clock covers all of them, a reader skips the segment without looking at its entries.
-Reconnecting to a peer that missed nothing costs one comparison per segment.
+A closed segment knows the newest time of each of its sources, or of the folds that stand for them,
+as long as these are few. If a peer's clock covers all of them, a reader skips the segment without
+looking at its entries. Reconnecting to a peer that missed nothing costs one comparison per segment.
 
 Measured: finding 1,000 newer entries among 190,000 takes 14 us, against 47 ms for the full scan of
 npm scuttlebutt and chitchat.
@@ -24,14 +24,17 @@ npm scuttlebutt and chitchat.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
+from itertools import starmap
 from typing import NamedTuple
 
+from scuttled.replica.folds import Folds
 from scuttled.replica.storage_cursor import Marks, Saved, StorageCursor
-from scuttled.replica.update import SOURCE_BYTES, STAMP_BYTES, Source, Stamp, timestamp_of
+from scuttled.replica.update import SOURCE_BYTES, STAMP_BYTES, Source, timestamp_of
 from scuttled.replica.version_vector import Clock
 
 SEGMENT_ENTRIES = 4096
 STAMPS_MAX = 16  # with more sources, the table of newest stamps costs more than it saves
+FOLDED_STAMPS_MAX = 512  # the same with folds, in which a source takes longer to look up
 
 
 class Entry(NamedTuple):
@@ -62,8 +65,8 @@ class Segment:
     """The entries at positions from `first` up to, but not including, `end`."""
 
     __slots__ = (
-        "end", "first", "hashes", "is_shared", "live", "newest_stamps", "positions", "records",
-        "sources",
+        "end", "first", "folds_seen", "hashes", "is_shared", "live", "newest_stamps", "positions",
+        "records", "sources",
     )  # fmt: skip
 
     def __init__(self, first: int) -> None:
@@ -75,7 +78,8 @@ class Segment:
         self.positions: list[int] | None = None
         self.live = 0  # the number of entries that are not holes
         # Result of `newest`, computed when the segment is full. Empty if it has too many sources.
-        self.newest_stamps: dict[Source, Stamp] = {}
+        self.newest_stamps: dict[Source, int] = {}
+        self.folds_seen = 0  # the number of folds with which `abbreviate` has tried to fill it
         # The hashes of the entries. They are valid while their `live` equals that of the segment.
         self.hashes: SegmentHashes | None = None
         # True if a snapshot may hold the lists. They are then replaced instead of changed.
@@ -121,6 +125,7 @@ class Segment:
         self.live += other.live
         self.end = other.end
         self.newest_stamps = self.newest()
+        self.folds_seen = 0
         self.hashes = None
 
     def known_to(self, peer: Clock) -> bool:
@@ -131,25 +136,32 @@ class Segment:
         """
         if not self.newest_stamps:
             return self.live == 0
-        return peer.covers_all((s, timestamp_of(last)) for s, last in self.newest_stamps.items())
+        return peer.covers_all(self.newest_stamps.items())
 
-    def newest(self) -> dict[Source, Stamp]:
-        """Return the newest stamp of each source, or {} if there are more than STAMPS_MAX.
+    def abbreviate(self, folds: Folds) -> None:
+        """Fill `newest_stamps` with the names of folds, if the segment has too many sources."""
+        if not self.newest_stamps and self.folds_seen < len(folds.known):
+            self.folds_seen = len(folds.known)
+            times = dict(starmap(folds.standing_for, self.newest(SEGMENT_ENTRIES).items()))
+            self.newest_stamps = times if len(times) <= FOLDED_STAMPS_MAX else {}
+
+    def newest(self, sources_max: int = 0) -> dict[Source, int]:
+        """Return the newest time of each source, or {} if there are more than STAMPS_MAX.
 
         Called when a segment becomes full. If it were called when the first peer connects, that
         peer would wait until the whole log is scanned.
         """
         sources = set(self.sources)
-        if len(sources) > STAMPS_MAX:
+        if len(sources) > max(STAMPS_MAX, sources_max):
             return {}
         if len(sources) == 1:  # the usual case, in which max() does all the work in C
             latest = max(filter(None, self.records), default=None)
-            return {source: Stamp(latest[:STAMP_BYTES]) for source in sources if latest}
+            return {source: timestamp_of(latest) for source in sources if latest}
         newest: dict[Source, bytes] = {}
         for record, source in zip(self.records, self.sources, strict=True):
             if record is not None and record > newest.get(source, b""):
                 newest[source] = record
-        return {source: Stamp(record[:STAMP_BYTES]) for source, record in newest.items()}
+        return {source: timestamp_of(record) for source, record in newest.items()}
 
 
 class ArrivalLog:
@@ -352,6 +364,8 @@ class ArrivalLog:
     def skip_known(self, cursor: int, stop: int, peer: Clock) -> int:
         """Return `cursor`, moved past the segments that `peer`, a peer's clock, covers."""
         index = max(bisect_right(self._firsts, cursor) - 1, 0)
+        if index < len(self.segments) - 1:
+            self.segments[index].abbreviate(peer.folds)  # only one, since that takes 10 ms
         while cursor < stop and index < len(self.segments) - 1:
             segment = self.segments[index]
             if segment.end > cursor and not segment.known_to(peer):

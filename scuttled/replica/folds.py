@@ -81,18 +81,27 @@ class Folds:
             self.sources += len(times)
         return self.by_name[name]
 
-    def time_of(self, source: Source, names: Collection[Source]) -> int:
-        """Return the latest time that the folds with these names have for a source, or 0."""
+    def _find(self, source: Source) -> Iterator[tuple[int, Fold]]:
+        """Yield each fold that has a source, with its time there."""
         rows = self._rows.get(crc32(source) % _BUCKETS, b"")
-        latest = 0
-        offset = rows.find(source)
-        while offset >= 0:
+        offset = -1
+        while (offset := rows.find(source, offset + 1)) >= 0:
             if offset % _ROW.size == 0:
                 _, time, number = _ROW.unpack_from(rows, offset)
-                if time > latest and self.known[number].name in names:
-                    latest = time
-            offset = rows.find(source, offset + 1)
+                yield time, self.known[number]
+
+    def time_of(self, source: Source, names: Collection[Source]) -> int:
+        """Return the latest time that the folds with these names have for a source, or 0."""
+        latest = 0
+        for time, fold in self._find(source):
+            if time > latest and fold.name in names:
+                latest = time
         return latest
+
+    def standing_for(self, source: Source, time: int) -> tuple[Source, int]:
+        """Return name and time of a fold that covers an entry, or else the entry itself."""
+        folds = (fold for last, fold in self._find(source) if last >= time)
+        return next(((fold.name, fold.time) for fold in folds), (source, time))
 
     def with_earlier(self, names: Collection[Source], but: Collection[Source] = ()) -> set[Source]:
         """Return the known folds among `names` and in their lists, at any depth, except `but`."""

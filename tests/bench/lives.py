@@ -46,7 +46,7 @@ def main(weeks):
     print(f"Counter.add     {cpu_ms(node.models['hits'].add, 1000):7.3f} ms (aim 1)")
     now = Instant(0.0, node.wall_ms)
     peer = a_node(2, wall_ms=now.wall_ms)
-    for what in ("a newcomer", "a reconnection"):
+    for what in ("a newcomer", "a reconnection", "another one"):
         line = Line(node, peer, now)
 
         def exchange(line=line):

@@ -34,8 +34,8 @@ from scuttled.models.events import Listener, read_cursor
 from scuttled.protocol import codec
 from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage
 from scuttled.protocol.session import Session
+from scuttled.replica import arrival_log, sources
 from scuttled.replica import folds as folds_module
-from scuttled.replica import sources
 from scuttled.replica.folds import Folds, pack_times
 from scuttled.replica.hlc import Author
 from scuttled.replica.version_vector import Clock
@@ -113,6 +113,17 @@ def test_lists_beyond_the_limit_are_refused(monkeypatch):
 def test_an_invalid_list_is_a_protocol_error(packed):
     with pytest.raises(RemoteProtocolError, match="invalid FoldMessage"):
         decoded(codec.encode(FoldMessage("default", [packed])))
+
+
+def test_segments_of_folded_sources_are_skipped_for_a_peer_that_has_the_folds(monkeypatch):
+    monkeypatch.setattr(arrival_log, "SEGMENT_ENTRIES", 20)
+    model = a_map(1)
+    live(model, 10, lambda number: put(model, f"a{number}"))
+    behind = Clock(model.clock.copy_times(), model.folds)
+    live(model, 20, lambda number: put(model, f"b{number}"))
+    assert model.log.skip_known(0, model.log.end, model.clock) == 20
+    assert len(model.log.segments[0].newest_stamps) == 2
+    assert len(list(model.log.missing(behind))) == 20
 
 
 # --- between nodes ---
