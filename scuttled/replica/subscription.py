@@ -41,7 +41,8 @@ class Follower:
         self._held: dict[Source, list[_Entry]] = {}
         # The clock on disk and its revision when the first of each source was last examined.
         self._scanned = (model.durable_clock, -1)
-        self._agreed_ms = model.agreed_ms  # of the same moment
+        # What decides whether an expiry is disputed, at the same moment.
+        self._expiry = (model.agreed_ms, model.log.end)
         # Time and name of the folds that this clock covers and `given` lacks, the latest first.
         self._folds_due: list[tuple[int, Source]] = []
 
@@ -55,7 +56,7 @@ class Follower:
     def _has_progress(self) -> bool:
         clock, revision = self._scanned
         is_same = clock is self.model.durable_clock and clock.revision == revision
-        return not is_same or self.model.agreed_ms != self._agreed_ms
+        return not is_same or self._expiry != (self.model.agreed_ms, self.model.log.end)
 
     def next_slot(self) -> Slot | None:
         """Return the next update that is not superseded, which may be a deletion, or None.
@@ -109,7 +110,7 @@ class Follower:
             folds = [self.model.folds.by_name[name] for name in clock.folded - self.given.folded]
             self._folds_due = sorted(((fold.time, fold.name) for fold in folds), reverse=True)
         self._scanned = (clock, clock.revision)
-        self._agreed_ms = self.model.agreed_ms
+        self._expiry = (self.model.agreed_ms, self.model.log.end)
         sources = [source for source, held in self._held.items() if self._is_final(held[0])]
         for entry in chain.from_iterable(map(self._held.pop, sources)):
             heappush(self._waiting, entry)

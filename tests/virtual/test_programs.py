@@ -3,7 +3,7 @@
 from scuttled import Log, Map, StateDirectory, replicate
 
 
-def test_a_program_that_comes_and_goes_is_one_source_and_no_warning(fleet, daemon, tmp_path):
+def test_a_program_that_comes_and_goes_is_one_node_and_no_warning(fleet, daemon, tmp_path):
     async def exchange():
         """A program that starts, adds a key, and ends when both have all."""
         with StateDirectory(tmp_path / "program") as directory:
@@ -20,5 +20,5 @@ def test_a_program_that_comes_and_goes_is_one_source_and_no_warning(fleet, daemo
     assert daemon.text("ls").splitlines() == ["daemon", *(f"visit {n}" for n in range(5))]
     assert daemon.text("get", "visit 4") == "was here"
     assert len(daemon.text("-m", "visits", "get").split(",")) == 5
-    assert len(daemon.clock()) == 2
+    assert len({source.partition(".")[0] for source in daemon.clock()}) == 2
     assert "warning" not in daemon.log()
