@@ -63,6 +63,7 @@ class Environment:
 
     # Functions that need no state. A simulation replaces them by methods.
     now = staticmethod(read_clocks)
+    cpu_s = staticmethod(time.thread_time)
     local_addresses = staticmethod(local_addresses)
     has_address = staticmethod(has_address)
     look_up = staticmethod(look_up)

@@ -51,8 +51,23 @@ groups:
           description: "The peer or the network is slow. To see the cause: scuttled status"
 
       - alert: ScuttledStateReplaced
-        expr: increase(scuttled_resets_total[15m]) > 0 or changes(scuttled_node_life[15m]) > 0
+        expr: increase(scuttled_resets_total[15m]) > 0
         labels: {severity: info}
         annotations:
-          summary: "The state of {{ $labels.instance }} was replaced by that of a peer, or may have lost updates"
+          summary: "The state of {{ $labels.instance }} was merged with that of a peer after a long separation"
           description: "To see what happened to data that only this node had: scuttled status; scuttled logs"
+
+      - alert: ScuttledContentDiffered
+        expr: increase(scuttled_differences_total[15m]) > 0 or scuttled_differences_total > 0 unless scuttled_differences_total offset 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} found that its content differed from that of a peer"
+          description: "It repairs that by itself. To see the keys and the result: scuttled status"
+
+      - alert: ScuttledContentDiffers
+        expr: scuttled_problems_by_code{code="differs"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The content of {{ $labels.instance }} differs from that of a peer, and a repair did not cure it"
+          description: "Programs read different values on the two machines. Run there: scuttled status"

@@ -388,12 +388,16 @@ class Parts:
                 await self._maintenance_due.wait()
 
     async def _keep_verifying(self) -> None:
-        """Compare models with peers when requested, one slice at a time."""
+        """Compare models with peers, one slice at a time, and account for the CPU time."""
         requested = Wakeup()
         self.node.verifier.work.add(requested.ring)
         while True:
             await requested.wait()
-            while self.node.verifier.step():
+            while True:
+                began_s = self._environment.cpu_s()
+                if not self.node.verifier.step():
+                    break
+                self.node.self_check.spend(self._environment.cpu_s() - began_s)
                 await trio.lowlevel.checkpoint()
 
     async def _keep_sampling(self) -> None:

@@ -147,6 +147,7 @@ class Diagnosis:
             yield from self._target_problems(target, now)
         for link in node.links.values():
             yield from _link_problems(link, now)
+        yield from node.self_check.problems()
         count = headcount(node, now.wall_ms)
         if count.silent:
             about = " ".join(count.silent)
@@ -448,6 +449,10 @@ class Status:
             "deleted": waiting_deletions(node, now.wall_ms),
             "resets": list(map(_report_row, node.replaced.resets)),
             "resets_count": node.replaced.resets_count,
+            "differences": [
+                asdict(found) | {"words": found.summary} for found in node.self_check.differences
+            ],
+            "differences_count": node.self_check.differences_count,
             "ahead_ms": node.time.ahead_ms,
             "taken_back": list(map(_report_row, node.replaced.taken_back)),
             "storage": {

@@ -125,6 +125,7 @@ class NodeSettings(NamedTuple):
     began_ms: int = 0  # when this daemon was started
     max_bytes: int = 10**9  # memory that its models may take
     listen: tuple[str, ...] = ()  # addresses at which it listens
+    compares: bool = True  # it checks itself; a simulation turns that off, to hide no fault
 
 
 @dataclass(slots=True)

@@ -11,14 +11,15 @@
 Updates may be on their way between the two nodes. So a key is only reported if both hashes are the
 same in two answers.
 
-`scuttled verify` starts it. All work is done by generators. The daemon runs them slice by slice
-(`step`), so that they do not block the event loop.
+`scuttled verify` starts it, and `self_check` uses its parts in the background. All work is done by
+generators. The daemon runs them slice by slice (`step`), so that they do not block the event loop.
 """
 
 from collections import deque
 from collections.abc import Collection, Generator, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
+from typing import NamedTuple
 
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import Ask, Tell
@@ -36,8 +37,17 @@ BUCKETS_ASKED_MAX = 16
 KEYS_MAX = 1000  # listed for each model and peer
 KEYS_BYTES_MAX = 64 << 10  # total size of these keys, since one answer has to hold many findings
 ROWS_BYTES_MAX = 512 << 10  # size of the keys in one TELL
+ROWS_MAX = ROWS_BYTES_MAX // 12  # more keys than fit into one
 
 Job = Generator[None, None, None]
+
+
+class Mismatch(NamedTuple):
+    """A key that differs between two nodes, with its hash at each. None: it is missing there."""
+
+    slot: bytes
+    ours: int | None
+    theirs: int | None
 
 
 @dataclass(slots=True)
@@ -53,8 +63,8 @@ class Finding:
     why: str = ""  # the reason if the model is not shared, such as two data types
     asked_on: Link | None = None  # the link on which the peer was asked; None: not asked yet
     busy: bool = False  # an answer is being compared; further ones are ignored
-    # The keys that differed in the previous answer, with the hash of either side.
-    suspects: set[tuple[bytes, int]] = field(default_factory=set)
+    # The keys that differed in the previous answer.
+    suspects: set[Mismatch] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -97,7 +107,10 @@ class ConsistencyCheck:
         """Start a check with every linked peer. `at_ms` determines which keys have expired."""
         self._count += 1
         check = self._checks[self._count] = Check(self._count, at_ms)
-        names = [model.name for model in models]
+        names = []
+        for model in models:
+            names.append(model.name)
+            _rehash_tail(model)
         for node_id, link in self.links.items():
             assert link.peer is not None
             pending = check.pending[node_id] = {}
@@ -145,22 +158,28 @@ class ConsistencyCheck:
         if not isinstance(model, Slots):
             return
         if isinstance(message, Ask):
-            if len(self._jobs) < JOBS_MAX:
-                self._add_job(self._answer(link, model, message))
+            if not self.is_full:
+                _rehash_tail(model)
+                self.add_job(self.answer(link, model, message))
             return
         check = self._checks.get(message.number)
         if check is not None and link.peer is not None:
             finding = check.pending.get(link.peer.node_id, {}).get(model.name)
             if finding is not None and not finding.busy:
                 finding.busy = True
-                self._add_job(self._compare(check, finding, link, model, message))
+                self.add_job(self._compare(check, finding, link, model, message))
 
-    def _add_job(self, job: Job) -> None:
+    @property
+    def is_full(self) -> bool:
+        """True while no further request of a peer may become a job."""
+        return len(self._jobs) >= JOBS_MAX
+
+    def add_job(self, job: Job) -> None:
         self._jobs.append(job)
         self.work.wake()
 
     def step(self) -> bool:
-        """Do one slice of work. Returns False if there is none. Jobs take turns."""
+        """Do one slice of work. Returns False if there is none. Jobs run one after another."""
         if not self._jobs:
             return False
         job = self._jobs.popleft()
@@ -169,15 +188,16 @@ class ConsistencyCheck:
         except StopIteration:
             self._waiters.wake()
         else:
-            self._jobs.append(job)
+            self._jobs.appendleft(job)
         return True
 
     # --- jobs ---
 
-    def _answer(self, link: Link, model: Slots, ask: Ask) -> Job:
+    def answer(self, link: Link, model: Slots, ask: Ask) -> Job:
+        """Send the TELL for `ask`."""
         if ask.buckets:
-            hashes = yield from rows(model, frozenset(ask.buckets), ask.at_ms)
-            count = _count_fitting(map(_row_bytes, hashes), ROWS_BYTES_MAX)
+            hashes = yield from rows(model, frozenset(ask.buckets), ask.at_ms, ROWS_MAX)
+            count = count_fitting(map(row_bytes, hashes), ROWS_BYTES_MAX)
             sent = dict(islice(hashes.items(), count))
             link.send(Tell(ask.number, ask.model, model.clock_hash(), ask.buckets, [], sent))
         else:
@@ -203,24 +223,18 @@ class ConsistencyCheck:
                 return
         else:
             # A later answer: the hash of each key in the buckets that differ.
-            hashes = yield from rows(model, frozenset(tell.buckets), check.at_ms)
-            # The peer may have had no room for all keys. Those that it left out are not missing
-            # there.
-            size = sum(map(_row_bytes, tell.rows)) + _row_bytes(bytes(SLOT_BYTES_MAX))
-            if size > ROWS_BYTES_MAX:
-                hashes = {slot: hashes[slot] for slot in tell.rows if slot in hashes}
-                finding.more = True
-            suspects = {*hashes.items()} ^ {*tell.rows.items()}
+            suspects, is_cut = yield from mismatches(model, tell, check.at_ms)
+            finding.more |= is_cut
             if suspects and not finding.suspects:
                 # An update may be on its way, so a second answer has to confirm them.
                 finding.suspects = suspects
                 finding.busy = False
                 self._ask(check, finding, link, tell.buckets)
                 return
-            keys = sorted(suspects & finding.suspects)
-            names = list(dict.fromkeys(slot.decode("utf-8", "replace") for slot, _ in keys))
+            slots = sorted(mismatch.slot for mismatch in suspects & finding.suspects)
+            names = [slot.decode("utf-8", "replace") for slot in slots]
             finding.state = "differs" if names else "behind"  # an update was on its way
-            finding.keys = names[: min(_count_fitting(map(len, names), KEYS_BYTES_MAX), KEYS_MAX)]
+            finding.keys = names[: min(count_fitting(map(len, names), KEYS_BYTES_MAX), KEYS_MAX)]
             finding.more = finding.more or len(names) > len(finding.keys)
         del check.pending[finding.node_id][finding.model]
         self.advance(check)
@@ -263,11 +277,37 @@ class Repair:
         return False
 
 
-def _count_fitting(sizes: Iterable[int], limit: int) -> int:
+def mismatches(
+    model: Slots, tell: Tell, at_ms: int
+) -> Generator[None, None, tuple[set[Mismatch], bool]]:
+    """Return the keys in which a peer's answer differs, and whether some could not be compared."""
+    ours = yield from rows(model, frozenset(tell.buckets), at_ms, ROWS_MAX)
+    theirs = tell.rows
+    # Either end may have reached its limit. Keys that it left out are not missing there.
+    size = sum(map(row_bytes, theirs)) + row_bytes(bytes(SLOT_BYTES_MAX))
+    is_theirs_cut = size > ROWS_BYTES_MAX
+    is_ours_cut = len(ours) > ROWS_MAX
+    found = set()
+    for count, slot in enumerate(ours | theirs, 1):
+        here, there = ours.get(slot), theirs.get(slot)
+        is_left_out = (here is None and is_ours_cut) or (there is None and is_theirs_cut)
+        if here != there and not is_left_out:
+            found.add(Mismatch(slot, here, there))
+        if count % 8192 == 0:
+            yield
+    return found, is_ours_cut or is_theirs_cut
+
+
+def _rehash_tail(model: Slots) -> None:
+    """Have the newest entries hashed again, so that `verify` sees damage to them in memory."""
+    model.log.tail.hashes = None
+
+
+def count_fitting(sizes: Iterable[int], limit: int) -> int:
     """Return how many of the first items have a total size of at most `limit` bytes."""
     return sum(total <= limit for total in accumulate(sizes))
 
 
-def _row_bytes(slot: bytes) -> int:
+def row_bytes(slot: bytes) -> int:
     """Return the greatest size that a key and its hash may take in a TELL."""
     return len(slot) + 12

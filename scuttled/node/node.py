@@ -29,6 +29,7 @@ from scuttled.node.clock_repair import ReplacedStates, take_back
 from scuttled.node.consistency import ConsistencyCheck
 from scuttled.node.durability import Durability
 from scuttled.node.expiry import Expiry
+from scuttled.node.self_check import BACKGROUND, SelfCheck
 from scuttled.node.timekeeping import JUMP_MS, Timekeeping
 from scuttled.protocol.flow_control import RATES, FlowControl
 from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_link
@@ -43,6 +44,7 @@ from scuttled.protocol.messages import (
     PROTOCOL,
     QUERIES,
     TLS,
+    TOTALS,
     Ask,
     Code,
     Delta,
@@ -126,6 +128,7 @@ class Node(Host[Link]):
         self.failure_detector = FailureDetector(self.queries, self.members, self.links)
         self.cleanup = Cleanup(self.queries, self.members)
         self.verifier = ConsistencyCheck(self.models, self.links, self.waiters)
+        self.self_check = SelfCheck(self.verifier, self.notices)
 
         self.trust: Trust | None = None  # None if nodes have no keys
         if keyring is not None:
@@ -397,6 +400,7 @@ class Node(Host[Link]):
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
             self.capacity.is_stale = True
         self.failure_detector.maintain(now)
+        self.self_check.maintain(now, self.max_skew_ms, compares=self.settings.compares)
         for model in self.cleanup.maintain(self.models.values(), links, now, alone=self.alone):
             self.accepted(model, urgent=False)
         if self.queries.is_waiting:
@@ -554,7 +558,7 @@ class Node(Host[Link]):
         settings = self.settings
         node_id = self.author.node_id
         tls = (TLS,) if self.trust else ()
-        features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, JOINS, *tls)
+        features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, JOINS, TOTALS, *tls)
         return Hello(
             *PROTOCOL, settings.cluster, node_id, settings.incarnation, settings.name,
             self.addresses.best, __version__, now.wall_ms, features, settings.began_ms,
@@ -670,7 +674,8 @@ class Node(Host[Link]):
         self, link: Link, message: Ask | Tell | Query | Response, now: Instant
     ) -> None:
         if isinstance(message, Ask | Tell):
-            self.verifier.receive(link, message)
+            check = self.self_check if message.number == BACKGROUND else self.verifier
+            check.receive(link, message)
         else:
             self.queries.receive(link, message, now)
 

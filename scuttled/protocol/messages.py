@@ -34,6 +34,7 @@ WANTED = "wanted"  # this link is configured at the sender
 NEEDED = "needed"  # the sender received Code.FULL here before, and finds no other peer
 LAZY = "lazy"  # knows PACE
 JOINS = "joins"  # joins a RESET with its own state instead of replacing that, and knows FOLD
+TOTALS = "totals"  # knows the requests of node/self_check
 
 
 class Code(IntEnum):
@@ -271,7 +272,7 @@ class Ask(NamedTuple):
     buckets is wanted.
     """
 
-    number: int  # of the check; returned in TELL
+    number: int  # of the check, or 0 in the background (node/self_check); returned in TELL
     model: str
     at_ms: int  # ignore what has expired by then
     buckets: list[int]

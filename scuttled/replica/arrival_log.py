@@ -22,6 +22,7 @@ Measured: finding 1,000 newer entries among 190,000 takes 14 us, against 47 ms f
 npm scuttlebutt and chitchat.
 """
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import starmap
@@ -53,12 +54,21 @@ class LogSlice(NamedTuple):
     next: int  # the cursor of a reader that has read this piece
 
 
-class SegmentHashes(NamedTuple):
-    """The hashes of the entries in a full segment (see `fingerprint`)."""
+class SegmentHashes:
+    """What the entries of one segment add to the sums of the log (see `fingerprint`)."""
 
-    live: int  # `Segment.live` when the hashes were computed
-    sums: dict[int, int]  # by bucket, the sum of the hashes of entries that do not expire
-    expiring: list[tuple[int, int, int]]  # (expires_ms, bucket, hash) of each entry that does
+    __slots__ = ("at_ms", "buckets", "counted", "expiring", "holes")
+
+    def __init__(self) -> None:
+        # For each entry hashed so far, by its index: its bucket, and its hash or 0 if that is not
+        # in the sums.
+        self.buckets = bytearray()
+        self.counted = array("Q")
+        # The indexes of entries that have become holes since.
+        self.holes = array("H")
+        # Sorted (expires_ms, index, hash) of entries that expire. Those after `at_ms` are counted.
+        self.expiring: list[tuple[int, int, int]] = []
+        self.at_ms = 0
 
 
 class Segment:
@@ -80,7 +90,7 @@ class Segment:
         # Result of `newest`, computed when the segment is full. Empty if it has too many sources.
         self.newest_stamps: dict[Source, int] = {}
         self.folds_seen = 0  # the number of folds with which `abbreviate` has tried to fill it
-        # The hashes of the entries. They are valid while their `live` equals that of the segment.
+        # The hashes of the entries. None until they are needed, and again after a squeeze.
         self.hashes: SegmentHashes | None = None
         # True if a snapshot may hold the lists. They are then replaced instead of changed.
         self.is_shared = False
@@ -96,6 +106,8 @@ class Segment:
             self.is_shared = False
         self.records[index] = None
         self.live -= 1
+        if self.hashes is not None:
+            self.hashes.holes.append(index)
 
     def index(self, position: int) -> int:
         """Return the index of `position` in the lists, or of the first entry after it."""
@@ -114,6 +126,7 @@ class Segment:
         self.positions = [position for position, _, _ in kept]
         self.records = [record for _, record, _ in kept]
         self.sources = [source for _, _, source in kept]
+        self.hashes = None
 
     def join(self, other: "Segment") -> None:
         """Append the entries of the next segment. Both must have just been squeezed."""
@@ -126,7 +139,6 @@ class Segment:
         self.end = other.end
         self.newest_stamps = self.newest()
         self.folds_seen = 0
-        self.hashes = None
 
     def known_to(self, peer: Clock) -> bool:
         """Return True if a peer whose clock is `peer` has all entries of this full segment.
@@ -189,6 +201,10 @@ class ArrivalLog:
         self.forgotten = first - 1
         # The entries that became holes, while an observer of `removed` needs them. None: none does.
         self.removed: list[tuple[bytes, Source]] | None = None
+        # The sums of the last fingerprint by bucket, their total, and the hashes in them.
+        self.sums: list[int] = []
+        self.total = 0
+        self.summed: list[SegmentHashes] = []
 
     @property
     def visible(self) -> int:
@@ -342,12 +358,7 @@ class ArrivalLog:
         other readers use `entries`. A RESET and a restart leave gaps in the positions that are many
         segments long. Such a gap costs one piece.
         """
-        segment = self.tail
-        if cursor < segment.first:
-            index = max(bisect_right(self._firsts, cursor) - 1, 0)
-            segment = self.segments[index]
-            if segment.end <= cursor:
-                segment = self.segments[index + 1]
+        segment = self.segment_from(cursor)
         after = max(cursor, min(stop, segment.end))
         start = max(cursor, segment.first)
         upto = max(start, after)
@@ -360,6 +371,13 @@ class ArrivalLog:
             upto = segment.index(upto)
             positions = segment.positions[start:upto]
         return LogSlice(segment.records[start:upto], segment.sources[start:upto], positions, after)
+
+    def segment_from(self, cursor: int) -> Segment:
+        """Return the first segment that ends after `cursor`, or the tail."""
+        if cursor >= self.tail.first:
+            return self.tail
+        index = max(bisect_right(self._firsts, cursor) - 1, 0)
+        return self.segments[index + (self.segments[index].end <= cursor)]
 
     def skip_known(self, cursor: int, stop: int, peer: Clock) -> int:
         """Return `cursor`, moved past the segments that `peer`, a peer's clock, covers."""
@@ -430,6 +448,7 @@ class ArrivalLog:
         tail.sources = sources
         tail.positions = None if dense else positions
         tail.live = len(records)
+        tail.hashes = None
         self.live += len(records)
         self.end = tail.end = positions[-1] + 1
         self._open_tail()

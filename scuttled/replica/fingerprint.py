@@ -4,23 +4,28 @@ Only what readers see counts. Tombstones are left out, since one node may have c
 earlier than another, and so are keys that have expired by a given time. There is one sum for each
 of BUCKETS groups of keys, so that two nodes find out where they differ without exchanging all keys.
 
-The hashes are computed one segment of the log at a time. They are kept with the segment until it
-loses an entry, so after a few writes only the segments that these touched are hashed again. The
-generators yield where other tasks may run. They do not yield between their last `yield` and the
-return, so the result is consistent: it describes the model at one instant.
+An entry is hashed when a fingerprint first needs it, not when it is written. Its segment keeps the
+hash, and the log keeps the sums. A fingerprint therefore costs as much as has changed since the
+last one, whatever the size of the model.
+
+The generators yield where other tasks may run. They do not yield between their last `yield` and the
+return, so the result is consistent: it describes the model at one instant. Run one at a time for a
+model: two with different times would undo each other's work on keys that expire in between.
 """
 
-from collections.abc import Generator
+import re
+from bisect import bisect_left
+from collections.abc import Collection, Generator
 from hashlib import blake2b
 from zlib import crc32
 
-from scuttled.replica.arrival_log import Segment, SegmentHashes
+from scuttled.replica.arrival_log import ArrivalLog, Segment, SegmentHashes
 from scuttled.replica.change import DELETED, EXPIRES, KIND_AT, KIND_BITS, OWN, parse, slot_of
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import Source
 
 BUCKETS = 256  # groups of keys, by which two models are compared
-TOUCHED_MAX = 4  # segments that may be hashed without yielding; each takes about 10 ms
+SLICE_ENTRIES = 2048  # entries after which a generator yields, at the end of their segment
 _MASK = 2**64 - 1
 
 Sums = list[int]  # one for each bucket, 64 bits each
@@ -38,64 +43,115 @@ def hash_of(record: bytes, source: Source) -> int:
 
 def fingerprint(model: Slots, at_ms: int) -> Generator[None, None, Sums]:
     """Return the sums of a model, without keys that expire up to `at_ms`."""
-    while (stale := _stale_segments(model))[TOUCHED_MAX:]:
-        for segment in stale:
-            segment.hashes = _hash_segment(segment)
-            yield
-    for segment in stale:
-        segment.hashes = _hash_segment(segment)
-    totals = [0] * BUCKETS
-    for segment in model.log.segments:
-        hashes = segment.hashes if segment is not model.log.tail else _hash_segment(segment)
-        assert hashes is not None
-        for bucket, total in hashes.sums.items():
-            totals[bucket] += total
-        for expires_ms, bucket, value in hashes.expiring:
-            if expires_ms > at_ms:
-                totals[bucket] += value
-    return [total & _MASK for total in totals]
+    while not _update_some(model.log, at_ms):
+        yield
+    return model.log.sums.copy()
+
+
+def total(model: Slots, at_ms: int) -> Generator[None, None, int]:
+    """Return the sum of all sums of the fingerprint."""
+    while not _update_some(model.log, at_ms):
+        yield
+    return model.log.total & _MASK
 
 
 def rows(
-    model: Slots, buckets: frozenset[int], at_ms: int
+    model: Slots, buckets: Collection[int], at_ms: int, limit: int
 ) -> Generator[None, None, dict[bytes, int]]:
-    """Return the hash of each key in `buckets` that is visible at `at_ms`. Reads the whole log."""
-    hashes: dict[bytes, int] = {}
-    cursor = 0
-    log = model.log
-    while cursor < log.end:
-        piece = log.piece(cursor, log.end)
-        cursor = piece.next
-        for record, source in zip(piece.records, piece.sources, strict=True):
-            if record is not None and bucket_of(slot := slot_of(record)) in buckets:
-                if parse(record, source).shown(at_ms):
-                    hashes[slot] = hash_of(record, source)
-                else:
-                    hashes.pop(slot, None)
-        yield
-    return hashes
+    """Return the hash of each key in `buckets` that is visible at `at_ms`.
+
+    Ends early once it has more than `limit` keys.
+    """
+    yield from total(model, at_ms)
+    is_wanted = bytes(bucket in buckets for bucket in range(BUCKETS))
+    found: dict[bytes, int] = {}
+    cursor = work = 0
+    while len(found) <= limit:
+        log = model.log
+        segment = log.segment_from(cursor)
+        work += _update(log, segment, at_ms)
+        assert segment.hashes is not None
+        for match in re.finditer(b"\x01", segment.hashes.buckets.translate(is_wanted)):
+            work += 1
+            if (record := segment.records[match.start()]) is None:
+                continue
+            if value := segment.hashes.counted[match.start()]:
+                found[slot_of(record)] = value
+            else:
+                found.pop(slot_of(record), None)
+        if segment is log.tail:
+            break
+        cursor = segment.end
+        if work >= SLICE_ENTRIES:
+            work = 0
+            yield
+    return found
 
 
-def _stale_segments(model: Slots) -> list[Segment]:
-    """Return the full segments that have no hashes, or have lost entries since."""
-    return [
-        segment
-        for segment in model.log.segments[:-1]
-        if segment.hashes is None or segment.hashes.live != segment.live
-    ]
+def _update_some(log: ArrivalLog, at_ms: int) -> bool:
+    """Do one slice of the work that makes `log.sums` true. Returns whether they are true now."""
+    work = 0
+    for segment in log.segments:
+        if work >= SLICE_ENTRIES:
+            return False
+        work += _update(log, segment, at_ms)
+    if len(log.summed) > len(log.segments):
+        # Segments were squeezed or removed, so their earlier hashes have to leave the sums.
+        current = {segment.hashes for segment in log.segments}
+        for hashes in [hashes for hashes in log.summed if hashes not in current]:
+            if work >= 4 * SLICE_ENTRIES:  # this is much faster than hashing
+                return False
+            for bucket, value in zip(hashes.buckets, hashes.counted, strict=True):
+                log.sums[bucket] = (log.sums[bucket] - value) & _MASK
+            log.total -= sum(hashes.counted)
+            log.summed.remove(hashes)
+            work += len(hashes.counted)
+    return True
 
 
-def _hash_segment(segment: Segment) -> SegmentHashes:
-    """Compute the hashes of one segment."""
-    sums: dict[int, int] = {}
-    expiring: list[tuple[int, int, int]] = []
-    for record, source in zip(segment.records, segment.sources, strict=True):
+def _update(log: ArrivalLog, segment: Segment, at_ms: int) -> int:
+    """Bring the share of one segment in `log.sums` up to date. Returns the entries it touched."""
+    if segment.hashes is None:
+        segment.hashes = SegmentHashes()
+        log.summed.append(segment.hashes)
+        log.sums = log.sums or [0] * BUCKETS
+    hashes = segment.hashes
+    records = segment.records
+    expiring = hashes.expiring
+    hashed = len(hashes.counted)
+    if hashed == len(records) and not (hashes.holes or expiring):
+        return 0
+
+    # Collect what each changed entry has to count from now on: holes, then the keys that expire
+    # between the previous time and this one, then new entries.
+    changes = [(index, 0) for index in hashes.holes if index < hashed]
+    del hashes.holes[:]
+    start, stop = (bisect_left(expiring, (ms + 1,)) for ms in sorted((hashes.at_ms, at_ms)))
+    for expires_ms, index, value in expiring[start:stop]:
+        changes.append((index, value if expires_ms > at_ms and records[index] else 0))
+    hashes.at_ms = at_ms
+    buckets = hashes.buckets
+    for index, record in enumerate(records[hashed:], hashed):
+        buckets.append(0 if record is None else bucket_of(slot_of(record)))
         if record is None or record[KIND_AT] & KIND_BITS in (DELETED, OWN):
             continue
-        bucket = bucket_of(slot_of(record))
+        source = segment.sources[index]
         value = hash_of(record, source)
-        if record[KIND_AT] & EXPIRES:
-            expiring.append((parse(record, source).expires_ms, bucket, value))
-        else:
-            sums[bucket] = sums.get(bucket, 0) + value
-    return SegmentHashes(segment.live, sums, expiring)
+        if record[KIND_AT] & EXPIRES and (expires_ms := parse(record, source).expires_ms):
+            expiring.append((expires_ms, index, value))
+            if expires_ms <= at_ms:
+                continue
+        changes.append((index, value))
+    counted = hashes.counted
+    if hashed < len(records):
+        expiring.sort()
+        counted.frombytes(bytes(counted.itemsize * (len(records) - hashed)))
+
+    sums = log.sums
+    for index, value in changes:
+        bucket = buckets[index]
+        difference = value - counted[index]
+        sums[bucket] = (sums[bucket] + difference) & _MASK
+        log.total += difference
+        counted[index] = value
+    return max(len(changes), len(records) - hashed)

@@ -188,6 +188,9 @@ class VirtualEnvironment(Environment):
     def raise_descriptor_limit(self, wanted: int) -> int:
         return wanted
 
+    def cpu_s(self) -> float:
+        return 0.0
+
     def count_descriptors(self) -> tuple[int, int]:
         return 0, 0
 
@@ -345,7 +348,8 @@ class Machine:
         self.expired.clear()
         # The floor must then account for everything that was collected.
         node.members.model.was_linked = True
-        node.reconfigure(node.settings._replace(fold_at=FOLD_AT))
+        # Repairs in the background would hide faults, and send updates twice.
+        node.reconfigure(node.settings._replace(fold_at=FOLD_AT, compares=False))
         history.forget_lost(node.models, self.name, self.disk.complete_for)
         self.disk.complete_for = None
         self.witness = Witness(history, node, self.name)

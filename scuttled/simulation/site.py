@@ -101,9 +101,7 @@ class _Host(VirtualEnvironment):
         settings = self.node.settings
         if self.settings.folds:
             settings = settings._replace(fold_at=FOLD_AT)
-        if "compares" in settings._fields:
-            settings = settings._replace(**{"compares": self.settings.compares})  # type: ignore
-        self.node.reconfigure(settings)
+        self.node.reconfigure(settings._replace(compares=self.settings.compares))
         self.up.set()
 
     def now(self) -> Instant:

@@ -39,6 +39,7 @@ _COUNTERS = (
     ("link_received_bytes", "Bytes received from peers.", "bytes_in"),
     ("link_sent_bytes", "Bytes sent to peers.", "bytes_out"),
     ("resets", "Times that this node merged the whole state of a peer.", "resets_count"),
+    ("differences", "Times that a model differed from that of a peer.", "differences_count"),
     ("dial_failures", "Failed connections to peers.", "dial_failures"),
 )
 _GAUGES = (

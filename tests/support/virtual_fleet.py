@@ -222,6 +222,13 @@ class VirtualDaemon(Daemon):
         segment, at = model.log._find(position)
         segment.records[at] = segment.records[at][:-1] + b"!"
 
+    def lose(self, key, model="default"):
+        """Remove a key without a trace. The clock still covers it."""
+        model = self.node.models[model]
+        position = model._slots[key]
+        del model._slots[key]
+        model._free(key, position, model.log.entry(position)[0])
+
     def connect(self):
         self._fleet.strangers += 1
         source = f"127.0.0.1:{50_000 + self._fleet.strangers}"

@@ -115,6 +115,7 @@ def work(do, *args):
 def test_the_work_of_an_idle_node_does_not_grow_with_the_members(fleet, nodes):
     """Each of N nodes does it each second: a look at all members would be N * N of them. Nor does
     it for a deletion that is too young to be forgotten."""
+    fleet.time.sleep(20)  # until the self-check has begun on each link
     write(fleet, nodes[1])
     nodes[1].cli("del", "k")
     fleet.time.sleep(1)

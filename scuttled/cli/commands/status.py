@@ -152,8 +152,8 @@ def detail_rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if changes:
         yield "reload", f"pending restart: {', '.join(changes)}"
     now_ms = int(time.time() * 1000)
-    for label, events in (("reset", status["resets"]), ("clock", status.get("taken_back", []))):
-        for event in events:
+    for label, field in (("reset", "resets"), ("clock", "taken_back"), ("check", "differences")):
+        for event in status.get(field, []):
             age = format_duration(max(now_ms - event["at_ms"], 0) / 1000)
             yield label, f"{age} ago: {event['words']}"
     for problem in diagnoses(status):

@@ -10,7 +10,7 @@ from scuttled.replica import arrival_log
 from scuttled.replica import fingerprint as module
 from scuttled.replica.arrival_log import SEGMENT_ENTRIES
 from scuttled.replica.change import TEXT, make_change
-from scuttled.replica.fingerprint import TOUCHED_MAX, bucket_of, fingerprint, hash_of, rows
+from scuttled.replica.fingerprint import bucket_of, fingerprint, hash_of, rows, total
 from scuttled.replica.update import stamp
 
 ALL = frozenset(range(BUCKETS))
@@ -63,7 +63,7 @@ def test_a_fingerprint_is_the_sum_over_all_keys_at_the_instant_it_returns(steps)
     """Segments are so small that they are squeezed and joined; changes come in between."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(arrival_log, "SEGMENT_ENTRIES", 4)
-        patch.setattr(module, "TOUCHED_MAX", 1)
+        patch.setattr(module, "SLICE_ENTRIES", 1)
         model, now_ms = a_map(), WALL
         job, at_ms = fingerprint(model, now_ms), now_ms
         for what, key, goes_on in steps:
@@ -73,13 +73,16 @@ def test_a_fingerprint_is_the_sum_over_all_keys_at_the_instant_it_returns(steps)
                 assert found == plain(model, at_ms)
                 job, at_ms = fingerprint(model, now_ms), now_ms
         assert finished(job) == plain(model, at_ms)
-        assert finished(rows(model, ALL, now_ms)) == hashes(model, now_ms)
+        assert finished(total(model, at_ms)) == sum(plain(model, at_ms)) % 2**64
+        assert finished(rows(model, ALL, now_ms, 99)) == hashes(model, now_ms)
 
 
-def test_rows_show_the_requested_buckets_as_they_are_at_the_end():
+def test_rows_show_the_requested_buckets_as_they_are_at_the_end(monkeypatch):
     model = filled(2 * SEGMENT_ENTRIES)
     wanted = frozenset(map(bucket_of, (b"k1", b"k2")))
-    job = rows(model, wanted, WALL)
+    finished(fingerprint(model, WALL))
+    monkeypatch.setattr(module, "SLICE_ENTRIES", 1)
+    job = rows(model, wanted, WALL, 999)
     next(job)
     new = put(model, "k1", "new")
     model.discard("k2", WALL)
@@ -98,15 +101,38 @@ def test_every_byte_of_a_record_and_its_source_change_the_hash():
     assert len(seen) == len(original) + 2
 
 
-def test_other_tasks_run_after_each_segment_except_the_last_few():
-    model = filled((TOUCHED_MAX + 3) * SEGMENT_ENTRIES + 5)
-    job, printed = fingerprint(model, WALL), [0]
-    for _ in job:
-        printed.append(sum(segment.hashes is not None for segment in model.log.segments))
-        assert printed[-1] - printed[-2] <= 1
-    assert len(printed) > 2
-    before = {id(segment): segment.hashes for segment in model.log.segments}
-    put(model, "k5000", "new")
-    assert list(fingerprint(model, WALL)) == [], "one slice, after one write"
-    again = [s for s in model.log.segments[:-1] if s.hashes is not before[id(s)]]
-    assert [segment.first for segment in again] == [SEGMENT_ENTRIES]
+@pytest.fixture
+def hashed(monkeypatch):
+    """The records that were hashed."""
+    records = []
+    monkeypatch.setattr(module, "hash_of", lambda *entry: records.append(entry) or hash_of(*entry))
+    return records
+
+
+def test_other_tasks_run_after_each_segment(hashed):
+    model = filled(4 * SEGMENT_ENTRIES + 5)
+    counts = [len(hashed) for _ in fingerprint(model, WALL)]
+    assert counts == [n * SEGMENT_ENTRIES for n in (1, 2, 3, 4)]
+
+
+def test_after_writes_all_over_a_model_only_the_new_entries_are_hashed(hashed):
+    model = filled(4 * SEGMENT_ENTRIES)
+    finished(fingerprint(model, WALL))
+    hashed.clear()
+    for n in range(0, 4 * SEGMENT_ENTRIES, 1000):
+        put(model, f"k{n}", "new")
+    assert finished(fingerprint(model, WALL)) == plain(model)
+    assert len(hashed) == 17
+
+
+def test_an_earlier_time_counts_a_lease_again_unless_it_was_overwritten():
+    model = a_map()
+    for key in ("kept", "overwritten"):
+        put(model, key, ttl_ms=100)
+    assert not any(finished(fingerprint(model, WALL + 100)))
+    put(model, "overwritten")
+    assert finished(fingerprint(model, WALL + 99)) == plain(model, WALL + 99)
+
+
+def test_rows_end_after_the_segment_in_which_they_exceed_the_limit():
+    assert len(finished(rows(filled(3 * SEGMENT_ENTRIES), ALL, WALL, 10))) == SEGMENT_ENTRIES
