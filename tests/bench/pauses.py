@@ -77,9 +77,9 @@ def measure(n, a, b, c):
     wait("the deletion to be forgotten", lambda: a.ask("status")["deleted"]["count"] == 0)
     c.start()
     c.ask("set", model="default", key="mine", kind="text", value=b"v")
-    with probed("reset", a, c):
+    with probed("join", a, c):
         join(c, a)
-        wait("the reset", lambda: c.ask("status")["resets"])
+        wait("the join", lambda: c.ask("status")["resets"])
         has_saved(c)
         time.sleep(0.5)
     print(c.ask("status")["resets"][0]["words"])
