@@ -22,7 +22,7 @@ from itertools import accumulate, islice
 from typing import NamedTuple
 
 from scuttled.protocol.link import Link
-from scuttled.protocol.messages import Ask, Tell
+from scuttled.protocol.messages import JOINS, Ask, Tell
 from scuttled.protocol.session import Session
 from scuttled.replica.change import SLOT_BYTES_MAX
 from scuttled.replica.fingerprint import fingerprint, rows
@@ -199,10 +199,10 @@ class ConsistencyCheck:
             hashes = yield from rows(model, frozenset(ask.buckets), ask.at_ms, ROWS_MAX)
             count = count_fitting(map(row_bytes, hashes), ROWS_BYTES_MAX)
             sent = dict(islice(hashes.items(), count))
-            link.send(Tell(ask.number, ask.model, model.clock_hash(), ask.buckets, [], sent))
+            link.send(Tell(ask.number, ask.model, clock_hash(model, link), ask.buckets, [], sent))
         else:
             sums = yield from fingerprint(model, ask.at_ms)
-            link.send(Tell(ask.number, ask.model, model.clock_hash(), [], sums, {}))
+            link.send(Tell(ask.number, ask.model, clock_hash(model, link), [], sums, {}))
 
     def _compare(self, check: Check, finding: Finding, link: Link, model: Slots, tell: Tell) -> Job:
         """Compare a peer's answer with this node's model. Ask again, or complete the finding."""
@@ -211,7 +211,7 @@ class ConsistencyCheck:
             sums = yield from fingerprint(model, check.at_ms)
             pairs = zip(sums, tell.sums, strict=True)
             different = [bucket for bucket, (local, remote) in enumerate(pairs) if local != remote]
-            if tell.clock != model.clock_hash():
+            if tell.clock != clock_hash(model, link):
                 finding.state = "behind"
             elif not different:
                 finding.state = "same"
@@ -306,6 +306,11 @@ def _rehash_tail(model: Slots) -> None:
 def count_fitting(sizes: Iterable[int], limit: int) -> int:
     """Return how many of the first items have a total size of at most `limit` bytes."""
     return sum(total <= limit for total in accumulate(sizes))
+
+
+def clock_hash(model: Slots, link: Link) -> bytes:
+    """Return the hash of a model's clock as the peer of a link computes it."""
+    return model.clock_hash(folded=link.supports(JOINS))
 
 
 def row_bytes(slot: bytes) -> int:

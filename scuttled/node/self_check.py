@@ -36,6 +36,7 @@ from scuttled.node.consistency import (
     ConsistencyCheck,
     Job,
     Mismatch,
+    clock_hash,
     count_fitting,
     mismatches,
     row_bytes,
@@ -381,7 +382,7 @@ class SelfCheck:
             tell = yield Ask(BACKGROUND, model.name, at_ms, [])
             sums = yield from fingerprint(model, at_ms)
             progress.doubtful = [b for b in progress.doubtful if sums[b] != tell.sums[b]]
-            if not progress.doubtful or tell.clock == model.clock_hash():
+            if not progress.doubtful or tell.clock == clock_hash(model, peer.link):
                 break
         if progress.doubtful:
             width = min(progress.width, max(BUCKETS * ROWS_ASKED // (model.log.live + 1), 1))
@@ -412,7 +413,7 @@ class SelfCheck:
             suspects = found if suspects is None else suspects & found
             if not suspects:
                 return suspects, not is_cut
-            sightings += peer.link.supports(TOTALS) or tell.clock == model.clock_hash()
+            sightings += peer.link.supports(TOTALS) or tell.clock == clock_hash(model, peer.link)
             yield NEXT_TICK
             while not peer.is_settled(model.name):
                 yield NEXT_TICK

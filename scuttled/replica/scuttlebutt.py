@@ -124,7 +124,7 @@ class Scuttlebutt(SourceLimits, ABC):
         # `_compact` runs when the log holds this many entries.
         self._compact_at = COMPACT_ENTRIES_MIN
         # Result of `clock_hash`, with the revision of the clock that it belongs to.
-        self._cached_hash: tuple[int, bytes] | None = None
+        self._cached_hash: tuple[tuple[int, bool], bytes] | None = None
         # None until a callback, stream or clone needs them.
         self.observers: Observers | None = None
 
@@ -534,13 +534,18 @@ class Scuttlebutt(SourceLimits, ABC):
             if not self.apply_update(Update.of(record, source)):
                 self.log.free(position)
 
-    def clock_hash(self) -> bytes:
-        """Return 8 bytes that are equal where name and clock are. Cached until the clock moves."""
-        if self._cached_hash is None or self._cached_hash[0] != self.clock.revision:
+    def clock_hash(self, *, folded: bool = True) -> bytes:
+        """Return 8 bytes that are equal where name and clock are. Cached until the clock moves.
+
+        Earlier releases know no folds, and need the hash of a clock that is not `folded`.
+        """
+        key = (self.clock.revision, folded or not self.clock.folded)
+        if self._cached_hash is None or self._cached_hash[0] != key:
             digest = blake2b(self.name.encode(), digest_size=8)
-            for source, time in sorted(self.clock.items()):
+            times = self.clock.items() if folded else self.clock.unfolded().items()
+            for source, time in sorted(times):
                 digest.update(source + stamp(time))
-            self._cached_hash = (self.clock.revision, digest.digest())
+            self._cached_hash = (key, digest.digest())
         return self._cached_hash[1]
 
     @property

@@ -97,6 +97,14 @@ class History:
             for removal in removals
         )
 
+    def has_outlived(self, model: Scuttlebutt) -> bool:
+        """Return True if the model holds a value that a later deletion or lease has replaced."""
+        return isinstance(model, Slots) and any(
+            (removal.timestamp, removal.source) > (slot.timestamp, slot.source)
+            for slot in model.shown()
+            for removal in self._removals.get((model.name, slot.slot), ())
+        )
+
     def add(self, model: str, update: Update, slot: bytes, end: int) -> None:
         """Record a write. Raises Violation if it does not rank above those of its source (I1)."""
         writes = self.models.setdefault(model, {}).setdefault(update.source, [])

@@ -312,9 +312,21 @@ class Trial:
             if trio.current_time() >= began_s + LIVENESS_S:
                 message = f"core {' '.join(self.outcome.core)} not converged {LIVENESS_S:.0f} s"
                 self.world.violate(f"{message} after the faults ended: {missing}")
+            if self.faults.forget and trio.current_time() >= began_s + LIVENESS_S / 4:
+                self._allow_repairs(core)
             await trio.sleep(POLL_S)
         self.outcome.converged_s = trio.current_time() - began_s
         self.world.check("no acknowledged write is lost", partial(self.check_complete, core))
+
+    def _allow_repairs(self, core: list[Machine]) -> None:
+        """Turn on the self-check if a write has outlived a deletion that never saw it.
+
+        This can happen on only some nodes, and no other mechanism makes them equal then.
+        """
+        nodes = [machine.node for machine in core if machine.is_up]
+        if any(self.world.history.has_outlived(m) for n in nodes for m in n.user_models()):
+            for node in nodes:
+                node.reconfigure(node.settings._replace(compares=True))
 
     async def _keep_checking(self) -> None:
         """Check limits regularly, and compare two random nodes."""

@@ -4,6 +4,7 @@ Random runs find most of them. The others need a history that is too rare, and g
 """
 
 import inspect
+import re
 import textwrap
 from contextlib import ExitStack, asynccontextmanager
 
@@ -13,6 +14,7 @@ import trio
 from scuttled.cli.commands.simulate import run_command
 from scuttled.membership.cleanup import Cleanup
 from scuttled.node.node import Node
+from scuttled.node.self_check import SelfCheck
 from scuttled.protocol.exchange import Exchange
 from scuttled.replica import rejoin
 from scuttled.replica.scuttlebutt import Scuttlebutt
@@ -107,6 +109,20 @@ async def a_program_behind_a_stalled_link(script, daemon):
     route.heal()
 
 
+async def a_write_outlives_a_deletion_on_some_nodes(script, writer, deleter, keeper):
+    """One node has forgotten a deletion that never saw a write, and another one has not."""
+    async with script.islands([deleter, keeper]):
+        await script.write(writer, "set", "k0")
+        await trio.sleep(TIE_S)
+        await script.write(deleter, "set", "k0")
+        await script.write(deleter, "del", "k0")
+        await script._stop(keeper, kill=False)
+        await trio.sleep(FORGOTTEN_S)
+    await script._join(writer, [deleter])
+    await trio.sleep(1.0)
+    await script._start(keeper, script.daemons)
+
+
 APART = "apart deleting unchecked"
 # The function, the text that is replaced in it, and the scenarios or the history that shows it.
 RULES = {
@@ -146,6 +162,10 @@ RULES = {
         *(Node._shed_deletions, "model.shed_deletions(alone=self.alone)", "False"),
         "newcomer unchecked",
     ),
+    "peers repair a difference": (
+        *(SelfCheck._repair, "peer.link.exchange.start_repair(model.name)", "pass"),
+        a_write_outlives_a_deletion_on_some_nodes,
+    ),
 }
 
 
@@ -161,7 +181,7 @@ def violation(monkeypatch, seed, story):
     if callable(story):
         monkeypatch.setattr(Script, "run", lambda script, history=story: script.play(history))
         monkeypatch.setattr(trial, "Operator", Script)
-        story = APART
+        story = "apart" if story is a_write_outlives_a_deletion_on_some_nodes else APART
     return trial.run_fleet(seed, named_scenarios(story.split()), run_command).violation
 
 
@@ -177,5 +197,5 @@ def test_the_checker_notices_a_rule_that_is_missing(rule, monkeypatch):
         seeds = SEEDS[:1] if callable(story) else SEEDS
         found = ((seed, violation(patch, seed, story)) for seed in seeds)
         seed, text = next(((seed, text) for seed, text in found if text), (0, ""))
-    assert "a deleted value is back" in text or "a write is lost" in text
+    assert re.search("a deleted value is back|a write is lost|members differ", text)
     assert not violation(monkeypatch, seed, story)

@@ -115,8 +115,11 @@ KEPT = [
     (200366, 8, "drawn", "I3: a RESET lowered the floor of a deletion forgotten in the future"),
     (200681, 8, "drawn", "the simulation forgot that a key shows again if a clock leapt over it"),
     (10748, 8, "drawn", "the simulation used a daemon that it was killing when the faults ended"),
+    (58, 8, "drawn", "a write outlived a deletion on one node, and only a repair spreads it"),
+    (90, 8, "drawn", "a name of a fold that a clock repair had lowered covered its whole list"),
+    (94, 8, "drawn", "the same"),
 ]
-SLOW = (5, 677, 80291)  # 80289 fails for the same reason
+SLOW = (5, 677, 80291, 58, 94)  # 80289 fails for the same reason
 
 
 @pytest.mark.parametrize(

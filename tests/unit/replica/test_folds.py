@@ -174,6 +174,13 @@ def test_an_earlier_release_gets_clocks_in_full_or_a_refusal(monkeypatch):
         session.start_round()
 
 
+def test_an_earlier_release_can_verify_a_model_with_folds():
+    model = default(with_lives(a_node(1)))
+    theirs = Map("default")
+    theirs.commit(Session(model, SKEW_MS, peer_joins=False).start_round().times.items())
+    assert model.clock_hash() != theirs.clock_hash() == model.clock_hash(folded=False)
+
+
 # --- on disk ---
 
 
