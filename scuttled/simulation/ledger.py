@@ -305,7 +305,7 @@ class Ledger:
         for split in self._splits:
             if max(write.asked_s, removal.asked_s) > split.until_s:
                 continue
-            if write.member != removal.member and {write.member, removal.member} & split.outsiders:
+            if {write.member, removal.member} & split.outsiders:
                 if removal.asked_s > split.since_s - TIE_S:
                     return True
             is_long = min(split.until_s, self._now()) - split.since_s > self._forget_after_s

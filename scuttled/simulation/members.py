@@ -397,7 +397,8 @@ class NpmPeer(Guest):
             self._apply(model, message)
 
     async def write(self, write: Write) -> bool:
-        self._last_ms = max(time.time_ns() // 1_000_000, self._last_ms + 0.5)
+        # Half a millisecond avoids equal times, which npm does not order the same way everywhere.
+        self._last_ms = max(time.time_ns() // 1_000_000 + 0.5, self._last_ms + 1 / 256)
         model, name = (EVENTS, EVENT_NAME) if write.verb == "emit" else (MAP, write.key)
         return self._apply(model, [[name, write.value], self._last_ms, self.name])
 

@@ -118,6 +118,8 @@ class Operator:
         self.names: list[str] = []  # of all members that there ever were
         self._stories = [name for name in STORIES if name in scenarios]
         self._started: list[DaemonMember] = []
+        # When each daemon was first seen in step with the others. Before, it may have had no link.
+        self._settled: dict[DaemonMember, float] = {}
         self._busy: set[Member] = set()  # they take part in a scenario that has not ended
         self._wrong_clock: DaemonMember | None = None  # one at a time, until all are in step again
         self._is_nested = False
@@ -244,25 +246,24 @@ class Operator:
         """Add an empty machine to a cluster."""
         daemon = DaemonMember(self.site, self._new_name("m" if memory else "n"), memory=memory)
         self._started.append(daemon)
-        await self._start(daemon, cluster, is_empty=True)
+        await self._start(daemon, cluster)
         cluster.append(daemon)
         return daemon
 
-    async def _start(
-        self, daemon: DaemonMember, cluster: Sequence[DaemonMember], *, is_empty: bool = False
-    ) -> None:
+    async def _start(self, daemon: DaemonMember, cluster: Sequence[DaemonMember]) -> None:
         peers = [other.name for other in cluster if other is not daemon]
         if self.settings.links and peers:
             peers = [self.rng.choice(peers)]
         self.ledger.note(f"{daemon} starts, and dials {' '.join(peers) or 'no peer'}")
         await self.site.start(daemon.name, self.settings, peers, memory=daemon.memory)
         await daemon.connect(self._nursery, self.ledger.listens(daemon.name))
-        if is_empty or daemon.memory:
+        if daemon.memory or daemon not in self._settled:
             self._split(daemon)
-            keep = {"keep_ms": round(KEEP_S * 1000)} if self._keep_s < inf else {}
-            await daemon.ask("model_create", model=EVENTS, type="events", **keep)
-            await daemon.ask("model_create", model=MAP, type="map")
-            await daemon.ask("model_create", model=COUNTER, type="counter")
+        # An empty machine needs them, and so may one whose state went back.
+        keep = {"keep_ms": round(KEEP_S * 1000)} if self._keep_s < inf else {}
+        await daemon.ask("model_create", model=EVENTS, type="events", **keep)
+        await daemon.ask("model_create", model=MAP, type="map")
+        await daemon.ask("model_create", model=COUNTER, type="counter")
 
     async def _stop(self, daemon: DaemonMember, *, kill: bool | None = None) -> None:
         kill = self.rng.random() < 0.3 if kill is None else kill
@@ -356,6 +357,7 @@ class Operator:
                 raise Violation("\n".join(faults[:VIOLATIONS_SHOWN_MAX]))
             pause_s = min(2 * pause_s, 1.0)
         self.ledger.in_step()
+        self._settled = dict.fromkeys(self.daemons, trio.current_time()) | self._settled
         self._wrong_clock = None
         self.ledger.note("all members are linked, and show what they should")
         self.checks.update((checks.EQUAL, checks.KEYS, checks.SUM, checks.EVENTS))
@@ -555,6 +557,8 @@ class Operator:
         with self._using(daemon):
             await trio.sleep(self.rng.choice((0, checks.UNSAVED_S)))
             holdings = self.ledger.copy(daemon.name, "database")
+            if self._settled.get(daemon, inf) > trio.current_time() - self.site.unsaved_s:
+                self._settled.pop(daemon, None)  # the copy may be from before its first link
             self.ledger.note(f"{FILE} of {daemon} is saved, as by `sqlite3 .backup`")
             copy = self.site.directory(f"{daemon}.db")
             with closing(sqlite3.connect(path)) as source, closing(sqlite3.connect(copy)) as target:

@@ -17,11 +17,25 @@ def run(seed, names=""):
     return run_fleet(seed, named_scenarios(names.split()), run_command)
 
 
-@pytest.mark.parametrize("names", ["restarts deleting ttl folds", "memory npm", "merge"])
-def test_a_fleet_loses_nothing(names):
-    outcome = run(1, names)
+@pytest.mark.parametrize("story", scenarios.STORIES)
+def test_a_fleet_loses_nothing(story):
+    outcome = run(1, f"{story} deleting ttl folds unchecked")
     assert not outcome.violation, outcome.violation
-    assert all(outcome.counts.values())
+    assert outcome.counts[story]
+
+
+# Runs that release 2936c790 fails.
+KEPT = {
+    "a RESET replaces a state": (10, "newcomer retire"),
+    "a step of the clock writes data again": (4, "step deleting ttl"),
+    "a source is used twice": (1, "database"),
+}
+
+
+@pytest.mark.parametrize("fault", KEPT)
+def test_an_earlier_fault_stays_mended(fault):
+    outcome = run(*KEPT[fault])
+    assert not outcome.violation, outcome.violation
 
 
 def test_a_seed_repeats_a_run_with_programs_and_commands(monkeypatch):
