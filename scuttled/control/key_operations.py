@@ -439,6 +439,7 @@ class EventStream(Stream):
         rows = self._initial_rows
         self._initial_rows = []
         size = 0
+        had_waited = listener.has_waited
         for name, kind, payload, slot in listener.events():
             cursor = listener.cursor()
             size += len(payload) + len(cursor)
@@ -457,6 +458,12 @@ class EventStream(Stream):
             )
             if len(rows) >= EVENTS_MAX or size >= ROWS_BYTES:
                 break
+        if listener.has_waited and not had_waited:
+            self.node.notices.warn(
+                f"model {self.model.name}: it is unclear which older events a listener has handled "
+                "until this node has caught up with the one that its cursor is from. They wait; "
+                "if that node is lost, use a new cursor file"
+            )
         return Part(rows)
 
 

@@ -11,6 +11,7 @@ those it is not linked with. A few rows are shared by all nodes:
     down           | node id 8 bytes | since 8 | found 8 | ...    by the last failure detection
                    (ms; since 0: up again)
     cut/<model>    | roster 8 bytes | members 4 | source 12 | timestamp 8 | ...       see cleanup
+    fold/<model>   | timestamp 8 bytes | source 12 | timestamp 8 | ...       of earlier releases
 
 Ids of nodes have 16 hex digits in keys, and numbers in bytes are big-endian.
 
@@ -24,24 +25,29 @@ meanwhile. (tests/support/nodes/encounters tries this at random.)
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b
 from struct import Struct
 from typing import Any, NamedTuple, Self
 
+from scuttled.errors import TooManySources
 from scuttled.membership.addresses import OFFERED_MAX
 from scuttled.models.map import Map
 from scuttled.printable import one_line
 from scuttled.replica.change import BYTES, DELETED, JSON, Slot, parse
 from scuttled.replica.folds import FOLD_AT, TIME, is_fold_name, pack_times
 from scuttled.replica.hlc import LIFE_MAX, Author
+from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.update import (
     NODE_ID_BYTES,
+    STAMP_BYTES,
     TICKS_PER_MS,
     NodeId,
     Source,
     life_of,
     node_of,
+    timestamp_of,
 )
 from scuttled.strict_json import read_object
 from scuttled.version import __version__
@@ -93,6 +99,8 @@ def _unpack(layout: Struct, packed: bytes) -> Iterator[tuple[Any, ...]]:
 MEMBERS = "_members"
 DOWN = "down"  # key of the row that lists the members that are down
 CUT = "cut/"  # followed by a model's name: key of the row with its latest cut
+EARLIER_FOLD = "fold/"  # the same for the latest fold of an earlier release
+EARLIER_FOLD_MARK = Source(bytes(12))  # its time in the floor shows that the fold was applied
 MEMORY_DOWN_MS = 180_000  # a node without disk that is down for longer no longer counts
 FORGET_AFTER_MS = 7 * 86_400_000
 
@@ -212,6 +220,16 @@ class Membership:
         away_ms = wall_ms - hlc_ms
         if hlc_ms and away_ms > self.settings.forget_after_ms // 2:
             self.note_clock_jump(away_ms)
+
+    def undo_earlier_fold(self, model: Scuttlebutt) -> None:
+        """Cover the sources again that an earlier release has last removed from a model's clock.
+
+        Otherwise a join would take their deleted keys for unknown ones.
+        """
+        row = self.model.lookup((EARLIER_FOLD + model.name).encode())
+        if row is not None and 0 < timestamp_of(row.payload) <= model.floor[EARLIER_FOLD_MARK]:
+            with suppress(TooManySources):
+                model.commit(_unpack(TIME, row.payload[STAMP_BYTES:]))
 
     def note_clock_jump(self, jump_ms: int) -> None:
         """Record that the wall clock advanced by `jump_ms` while no member could be reached.

@@ -8,8 +8,9 @@ holds the original source and time, so a listener with a cursor of the old clust
 events that it has processed. A listener that wants only new events has its start time in its clock,
 under ANY_SOURCE.
 
-A cursor may name a fold (replica/folds) whose list the node does not have, as after such an import.
-The listener has then processed the events up to the time of that fold, which it had received.
+A cursor may name a fold (replica/folds) whose list the node does not have. Imported events up to
+the time of that fold then count as processed, since the list may be lost with its cluster. Other
+events up to that time wait until the list arrives.
 """
 
 from collections import OrderedDict
@@ -82,8 +83,10 @@ class Listener:
         # The entries of the first cursor, and the folds among them.
         self._listed = dict(heard or {})
         self._last_restored = self._listed.pop(LAST_RESTORED, _NONE_RESTORED)
-        self._follower = Follower(model, self._listed)
         self._named_folds = [(s, time) for s, time in self._listed.items() if is_fold_name(s)]
+        lacks_folds = any(name not in model.folds.by_name for name, _ in self._named_folds)
+        self._follower = Follower(model, self._listed, self._waits if lacks_folds else None)
+        self.has_waited = False  # an event had to wait for the list of such a fold
         # The times of bridged sources in the first cursor, and the results of `_replaced_until`.
         self._bridged = {at for source, at in self._listed.items() if not life_of(source)}
         self._replaced: dict[Source, int] = {}
@@ -98,6 +101,18 @@ class Listener:
         if self._last_restored != _NONE_RESTORED:
             heard[LAST_RESTORED] = self._last_restored
         return heard
+
+    def _may_be_folded(self, slot: Slot) -> bool:
+        """Return True if a list that is not here may cover the original of an event."""
+        return made_by(slot) not in self._listed and any(
+            time >= made_at(slot) and name not in self.model.folds.by_name
+            for name, time in self._named_folds
+        )
+
+    def _waits(self, slot: Slot) -> bool:
+        waits = slot.source == made_by(slot) and self._may_be_folded(slot)
+        self.has_waited |= waits
+        return waits
 
     def has_news(self) -> bool:
         """Return True if `events` may yield something. Cheap."""
@@ -159,10 +174,7 @@ class Listener:
         past it: by two entries for all authors, so that it does not grow with their number.
         """
         author, time = made_by(slot), made_at(slot)
-        if author not in self._listed and any(
-            until >= time and name not in self.model.folds.by_name
-            for name, until in self._named_folds
-        ):
+        if self._may_be_folded(slot):
             return True
         if slot.source == author and slot.timestamp <= time:
             return False

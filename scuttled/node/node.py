@@ -32,7 +32,7 @@ from scuttled.node.expiry import Expiry
 from scuttled.node.self_check import BACKGROUND, SelfCheck
 from scuttled.node.timekeeping import JUMP_MS, Timekeeping
 from scuttled.protocol.flow_control import RATES, FlowControl
-from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_link
+from scuttled.protocol.handshake import DONE, Refusal, replacement_reason, replaces_link
 from scuttled.protocol.host import Gate, Host
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import (
@@ -55,7 +55,6 @@ from scuttled.protocol.messages import (
 )
 from scuttled.replica.change import CLEAR
 from scuttled.replica.checkpoint import SavedModel
-from scuttled.replica.folds import is_fold_name
 from scuttled.replica.hlc import Author
 from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
@@ -147,9 +146,9 @@ class Node(Host[Link]):
         # Describes the older node that has our id, or "" if there is none. The owner of the node
         # then takes another id and calls `change_id`.
         self.duplicate_id = ""
-        # True until the first link of this run, if the state has only updates of this node.
-        self._is_newcomer = True
-        # True while the database has not recorded that first link.
+        # True if this run began with a saved state that had never met another node.
+        self._began_alone = False
+        # True while the database has not recorded that deletions were shed.
         self._is_shedding = False
         # Number of updates refused so far because they were stamped in the future.
         self.future_count = 0
@@ -192,8 +191,10 @@ class Node(Host[Link]):
                 model.in_database,
                 model.folds,
             )
-        self._is_newcomer = self.alone or self._has_only_own_updates()
+        for user_model in self.user_models():
+            self.members.undo_earlier_fold(user_model)
         if self.author.before != self.author.source:
+            self._began_alone = self.alone
             self.durability.lives.note_end(self.author.before, self.models)
         hlc_ms = self.author.hlc.last // TICKS_PER_MS
         self.members.begin(hlc_ms, wall_ms)
@@ -207,20 +208,18 @@ class Node(Host[Link]):
     # --- a node that was tried alone ---
     #
     # Its deletions concern only its own writes. They must not remove the keys of a cluster that it
-    # joins later, so it forgets them before its first link.
+    # joins later, so it forgets them before its first link, and again before its first link with a
+    # daemon.
 
     @property
     def alone(self) -> bool:
         """True until this state has met another node. From then on, it needs floors."""
         return not self.members.model.was_linked
 
-    def _has_only_own_updates(self) -> bool:
-        """Return whether no other node has written anything. Programs may have read, though."""
-        return len(self.members.model.slot_names()) <= 1 and all(
-            node_of(source) == self.author.node_id or is_fold_name(source)
-            for model in self.models.values()
-            for source in model.clock.unfolded()
-        )
+    @property
+    def _is_newcomer(self) -> bool:
+        """True if this node knows no other daemon. Programs may have its updates, though."""
+        return self.alone or self.members.known.keys() <= {self.author.node_id}
 
     def merge_notes(self) -> list[str]:
         """Return what becomes of this node's data when it meets another cluster, as sentences."""
@@ -242,7 +241,6 @@ class Node(Host[Link]):
 
     def _shed_deletions(self) -> None:
         """Forget all deletions and drops. No session begins until that is on disk."""
-        self._is_newcomer = False
         for model in self._slot_models():
             if not model.is_system and model.shed_deletions(alone=self.alone):
                 self._is_shedding = True
@@ -253,6 +251,24 @@ class Node(Host[Link]):
             rows.was_linked = True
             rows.log.storage.require_database()
             self.accepted(rows, urgent=False)
+
+    def _check_past(self, members: Clock, wall_ms: int) -> None:
+        """Set floors if a peer's clock of `_members` shows that this node was not always alone.
+
+        The state is then a backup from before the first link, and peers may hold keys whose
+        deletion it has forgotten. A new timestamp in the floor makes all of them rejoin.
+        """
+        own = [item for item in members.items() if node_of(item[0]) == self.author.node_id]
+        if self.members.model.clock.covers_all(own):
+            return
+        self._began_alone = False
+        for model in self._slot_models():
+            if model.log.forgotten and not model.is_system:
+                mark = [(self.author.source, self.author.hlc.next(wall_ms))]
+                model.commit(mark)
+                model.floor.merge(mark)
+                model.log.storage.require_database()
+                self._restart_sessions(model)
 
     # --- models ---
 
@@ -521,6 +537,8 @@ class Node(Host[Link]):
             self.maintenance.wake()
 
     def peer_clock(self, link: Link, model: Scuttlebutt, clock: Clock, now: Instant) -> None:
+        if self._began_alone and model is self.members.model:
+            self._check_past(clock, now.wall_ms)
         source = self.author.source
         if clock[source] <= model.clock[source]:
             return
@@ -586,7 +604,7 @@ class Node(Host[Link]):
         if self._has_own_clock(link):  # its HELLO has confirmed our time
             self.expiry.move_ends(now.wall_ms)
         self.expiry.note_link()
-        if self._is_newcomer:
+        if self.alone or (self._is_newcomer and DONE not in peer.features):  # only programs have it
             self._shed_deletions()
         self.links[peer.node_id] = link
         self.members.names.setdefault(peer.node_id, peer.name)

@@ -406,7 +406,7 @@ class Slots(Scuttlebutt):
     def shed_deletions(self, *, alone: bool) -> bool:
         """Forget all deletions and the drop at once, so that they remove nothing on other nodes.
 
-        Only for a state that never had updates of another node. For `alone` see `collect`. Returns
+        Only for a node that knows no other daemon. For `alone` see `collect`. Returns
         whether there were any.
         """
         slots = [] if self.keeps_deleted else list(self._tombstones)

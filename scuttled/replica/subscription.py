@@ -10,7 +10,7 @@ The position takes over each fold of the model once all updates in it were retur
 short as the model's clock.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from heapq import heappop, heappush
 from itertools import chain, islice
 from math import inf
@@ -28,8 +28,15 @@ _Entry = tuple[Stamp, Source, int]  # the last is the position in the log
 class Follower:
     """Follows one model from a clock on. `given` is that clock: what was returned before."""
 
-    def __init__(self, model: Slots, given: Mapping[Source, int] | None = None) -> None:
+    def __init__(
+        self,
+        model: Slots,
+        given: Mapping[Source, int] | None = None,
+        is_unclear: Callable[[Slot], bool] | None = None,
+    ) -> None:
+        """An update waits, with later ones of its source, while `is_unclear` returns True."""
         self.model = model
+        self._is_unclear = is_unclear
         # The clock that describes all updates returned so far.
         self.given = Clock(given, model.folds)
         self._cursor = 0
@@ -68,6 +75,8 @@ class Follower:
         self._release()
         while self._waiting:
             stamp, source, position = entry = heappop(self._waiting)
+            if self._is_unclear and self.given.covers(source, timestamp_of(stamp)):
+                continue  # by a fold that has arrived since
             if source in self._held or not self._is_final(entry):
                 heappush(self._held.setdefault(source, []), entry)
                 continue
@@ -94,6 +103,9 @@ class Follower:
         stamp, source, position = entry
         if self.model.is_disputed(position) and source != self.model.author.source:
             return False
+        entries = self.model.log.entries(position, position + 1)
+        if self._is_unclear and any(self._is_unclear(parse(r, source)) for _, r, _ in entries):
+            return False
         return self.model.durable_clock.covers(source, timestamp_of(stamp))
 
     def _release(self) -> None:
@@ -105,8 +117,8 @@ class Follower:
         if not self._has_progress():
             return
         clock = self.model.durable_clock
+        self.given.refresh()
         if clock is not self._scanned[0] or clock.folded_at > self._scanned[1]:
-            self.given.refresh()
             folds = [self.model.folds.by_name[name] for name in clock.folded - self.given.folded]
             self._folds_due = sorted(((fold.time, fold.name) for fold in folds), reverse=True)
         self._scanned = (clock, clock.revision)

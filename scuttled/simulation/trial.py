@@ -230,7 +230,9 @@ class Trial:
         writer = Writer(machine, faults, rate=self.rate, keys=self.keys)
         self.writers.append(writer)
         self._nursery.start_soon(writer.keep_writing)
-        self._nursery.start_soon(Watcher(machine, clocks_jump=faults.years).keep_watching)
+        self._nursery.start_soon(
+            Watcher(machine, clocks_jump=faults.years or faults.back).keep_watching
+        )
         return machine
 
     def _add_copy(self, machine: Machine, path: Path) -> Machine:

@@ -118,6 +118,7 @@ KEPT = [
     (58, 8, "drawn", "a write outlived a deletion on one node, and only a repair spreads it"),
     (90, 8, "drawn", "a name of a fold that a clock repair had lowered covered its whole list"),
     (94, 8, "drawn", "the same"),
+    (10050, 8, "drawn", "the simulation forgot that a key comes back when a clock is corrected"),
 ]
 SLOW = (5, 677, 80291, 58, 94)  # 80289 fails for the same reason
 

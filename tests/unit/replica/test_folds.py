@@ -19,6 +19,7 @@ from support.scenes import (
     examples,
     linked,
     node_id,
+    pull,
     put,
     save,
     source,
@@ -36,8 +37,10 @@ from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage
 from scuttled.protocol.session import Session
 from scuttled.replica import arrival_log, sources
 from scuttled.replica import folds as folds_module
+from scuttled.replica.change import BYTES
 from scuttled.replica.folds import Folds, pack_times
 from scuttled.replica.hlc import Author
+from scuttled.replica.update import stamp
 from scuttled.replica.version_vector import Clock
 
 SOURCES = [source(1, life) for life in range(1, 7)]
@@ -238,6 +241,37 @@ def test_a_cursor_with_folds_skips_the_same_events_after_an_import_elsewhere():
         restored.emit(event["name"], event["payload"], event["entry"])
     rest = Listener(restored, (), read_cursor(cursor)).events()
     assert [int(event.payload) for event in rest] == [22, 23, 24]
+
+
+def test_events_wait_where_the_list_of_a_fold_in_the_cursor_has_not_arrived():
+    there = Events("events", Author(node_id(1), now_ms=lambda: WALL + 1))
+    here = Events("events", Author(node_id(2), now_ms=lambda: WALL))
+    here.emit("e", "only here")
+    there.emit("e", "handled")
+    pull(here, there)
+    there.fold(there.clock.copy_times())
+    first = Listener(there)
+    assert len(list(first.events())) == 1
+    moved = Listener(here, heard=first.heard)
+    assert (list(moved.events()), moved.has_waited, moved.has_news()) == ([], True, False)
+    here.learn(there.folds.known[0].packed)
+    pull(here, there)
+    assert moved.has_news()
+    assert [event.payload for event in moved.events()] == [b"only here"]
+
+
+def test_the_last_fold_of_an_earlier_release_is_covered_again_if_it_was_applied():
+    disk = MemoryDisk(node_id(1))
+    node = a_node(1, disk=disk)
+    row = stamp(TICKS) + pack_times({source(9): 7})
+    node.members.model.put("fold/default", BYTES, row, WALL)
+    for floor, covered in ((TICKS - 1, 0), (TICKS, 7)):
+        default(node).commit([(bytes(12), floor)])
+        default(node).floor.rise(bytes(12), floor)
+        default(node).log.storage.require_database()
+        save(node, disk)
+        node = a_node(1, disk=disk)
+        assert default(node).clock[source(9)] == covered
 
 
 def test_a_counter_adds_up_all_lives_and_starts_again_after_a_drop():

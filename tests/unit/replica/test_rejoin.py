@@ -1,5 +1,7 @@
 """Rejoining: a node below a peer's floor joins the peer's whole state with its own."""
 
+from copy import deepcopy
+
 import pytest
 from support.nodes import MemoryDisk
 from support.scenes import (
@@ -440,7 +442,27 @@ def test_a_node_that_was_never_linked_brings_its_keys_and_no_deletion(was_restar
     assert not member.replaced.resets
 
 
-def test_a_node_that_only_served_readers_sheds_its_drop_and_they_learn_of_it():
+def test_a_backup_from_before_the_first_link_keeps_its_deletions():
+    disk, member = MemoryDisk(node_id(1)), a_node(2)
+    node = a_node(1, disk=disk)
+    write(node, "guest")
+    save(node, disk)
+    backup = deepcopy(disk)
+    for life, lived in enumerate((disk, backup), 2):
+        lived.life = life
+        node = a_node(1, disk=lived)
+        if lived is backup:
+            delete(node, "guest")
+        line = Line(node, member)
+        for _ in range(3):
+            save(node, lived)
+            line.settle()
+        assert list(values(default(member))) == ([] if lived is backup else ["guest"])
+        line.hang_up()
+
+
+@pytest.mark.parametrize("had_another_id", [False, True])
+def test_a_node_that_only_served_readers_sheds_its_drop_and_they_learn_of_it(had_another_id):
     disk = MemoryDisk(node_id(1))
     node, reader, member = a_node(1, disk=disk), a_map(5), a_node(2)
     write(member, "kept", wall_ms=WALL - 10)
@@ -448,8 +470,9 @@ def test_a_node_that_only_served_readers_sheds_its_drop_and_they_learn_of_it():
     write(node, "dropped")
     pull(reader, default(node))
     default(node).drop(WALL)
-    save(node, disk)
-    node = a_node(1, disk=disk)
+    if had_another_id:
+        node.change_id(node_id(3), WALL)
+        node.members.forget(node_id(1), WALL)
     linked(node, member)
     assert values(default(member)) == {"kept": "v"}
     below(reader, default(node))
