@@ -69,11 +69,12 @@ def _handle_signals() -> None:
 
 def run(args: Sequence[str]) -> int:
     """Run one command and return its exit code. Writes to stdout and stderr, and never raises."""
+    from scuttled.errors import ScuttledError, Stopped
+
     settings = None
     try:
         from scuttled.cli import output
         from scuttled.cli.settings import Settings
-        from scuttled.errors import ScuttledError, Stopped
 
         settings = Settings()
         settings.words = list(args)

@@ -3,10 +3,10 @@
     payload:  | kind u8 | length of name u16 BE | name | payload of the event |
 
 A listener's cursor is a clock (replica/subscription), so it is valid on every node. An event that
-is imported into another cluster gets a new source there. But it keeps the name of its entry, which
-holds the original source and time, so a listener with a cursor of the old cluster still skips the
-events that it has processed. A listener that wants only new events has its start time in its clock,
-under ANY_SOURCE.
+is imported, or whose end is moved (node/expiry), is written again under another source. But it
+keeps the name of its entry, which holds the original source and time. A listener orders and notes
+such a copy as if it were the original, and so handles only one of them. A listener that wants only
+new events has its start time in its clock, under ANY_SOURCE.
 
 A cursor may name a fold (replica/folds) whose list the node does not have. Imported events up to
 the time of that fold then count as processed, since the list may be lost with its cluster. Other
@@ -18,10 +18,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from scuttled.errors import DataError, UsageError
-from scuttled.models.entries import Entries, entry_name, entry_slot, made_at, made_by
+from scuttled.models.entries import MARK, Entries, entry_name, entry_slot, made_at, made_by
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, unpack
-from scuttled.replica.change import BYTES, KIND_NUMBERS, KINDS, Slot
+from scuttled.replica.change import BYTES, DELETED, KIND_NUMBERS, KINDS, Slot, parse
 from scuttled.replica.folds import is_fold_name
 from scuttled.replica.hlc import Author
 from scuttled.replica.signatures import bridged_source
@@ -30,10 +30,12 @@ from scuttled.replica.subscription import Follower
 from scuttled.replica.update import (
     SOURCE_BYTES,
     Source,
+    Stamp,
     life_of,
     node_of,
     parse_source,
     source_text,
+    stamp,
     timestamp_of,
 )
 from scuttled.replica.version_vector import Clock
@@ -41,12 +43,11 @@ from scuttled.replica.version_vector import Clock
 # --- listeners ---
 
 SCAN_ENTRIES_MAX = 1000  # events that are examined in one call
-# The entry in a listener's clock for the time at which it started, which counts for all sources.
+# The entry in a listener's clock up to which it skips the imported events of all sources.
 ANY_SOURCE = Source(bytes(SOURCE_BYTES))
-# Restored events raise the entry ANY_SOURCE, too. This entry then has the first bytes of the author
-# of the last one, since events of several authors can have the same time.
-LAST_RESTORED = Source(b"\xff" * SOURCE_BYTES)
-_NONE_RESTORED = 1 << 56  # above every author
+# Entries in a cursor for authors that are known only by imported events. No fold has them, so older
+# ones are replaced by ANY_SOURCE.
+IMPORTED_AUTHORS_MAX = 128
 
 
 class Event(NamedTuple):
@@ -66,6 +67,55 @@ def read_event(slot: Slot) -> tuple[str, str, bytes]:
     return data[3:end].decode("utf-8", "backslashreplace"), kind, data[end:]
 
 
+class _EventFollower(Follower):
+    """Follows events, and treats a copy like its original."""
+
+    def __init__(self, model: Slots, heard: Mapping[Source, int]) -> None:
+        super().__init__(model, heard)
+        self._listed = frozenset(heard)
+        folds = ((source, time) for source, time in heard.items() if is_fold_name(source))
+        self._unknown_folds = [(s, time) for s, time in folds if s not in model.folds.by_name]
+        self.has_waited = False  # an event had to wait for the list of such a fold
+
+    def rank(self, record: bytes, source: Source) -> tuple[Stamp, Source]:
+        slot = parse(record, source)
+        # Not in order: copies from npm peers, and those that clock repair has stamped earlier.
+        is_event = slot.kind != DELETED and slot.slot.startswith(MARK)
+        if is_event and life_of(source) and made_at(slot) <= slot.timestamp:
+            return stamp(made_at(slot)), made_by(slot)
+        return super().rank(record, source)
+
+    def may_be_folded(self, slot: Slot) -> bool:
+        """Return True if a list that is not here may cover the original of an event."""
+        return made_by(slot) not in self._listed and any(
+            time >= made_at(slot) and name not in self.model.folds.by_name
+            for name, time in self._unknown_folds
+        )
+
+    def has_to_wait(self, record: bytes, source: Source) -> bool:
+        if self._unknown_folds:
+            slot = parse(record, source)
+            if made_by(slot) == source and self.may_be_folded(slot):
+                self.has_waited = True
+                return True
+        return super().has_to_wait(record, source)
+
+    def shorten(self, before: int) -> None:
+        """Limit the entries of imported authors. All events before that time were returned."""
+        times = self.given.copy_times()
+        unknown = sorted(
+            (time, source)
+            for source, time in times.items()
+            if time < before and source != ANY_SOURCE
+            if not (is_fold_name(source) or self.model.clock[source])
+        )
+        if len(unknown) > IMPORTED_AUTHORS_MAX:
+            for time, source in unknown[: -IMPORTED_AUTHORS_MAX // 2]:
+                del times[source]
+                times[ANY_SOURCE] = max(time, times.get(ANY_SOURCE, 0))
+            self.given = Clock(times, self.model.folds)
+
+
 class Listener:
     """Reads the events of a model, each exactly once.
 
@@ -80,39 +130,22 @@ class Listener:
         # Ends the listener. The code that connects it to a source of wake-ups sets this.
         self.close: Callable[[], object] = lambda: None
         self._names = frozenset(names)
-        # The entries of the first cursor, and the folds among them.
-        self._listed = dict(heard or {})
-        self._last_restored = self._listed.pop(LAST_RESTORED, _NONE_RESTORED)
-        self._named_folds = [(s, time) for s, time in self._listed.items() if is_fold_name(s)]
-        lacks_folds = any(name not in model.folds.by_name for name, _ in self._named_folds)
-        self._follower = Follower(model, self._listed, self._waits if lacks_folds else None)
-        self.has_waited = False  # an event had to wait for the list of such a fold
+        heard = heard or {}
+        self._follower = _EventFollower(model, heard)
+        self._first = Clock(heard, model.folds)
         # The times of bridged sources in the first cursor, and the results of `_replaced_until`.
-        self._bridged = {at for source, at in self._listed.items() if not life_of(source)}
+        self._bridged = {source: at for source, at in heard.items() if not life_of(source)}
         self._replaced: dict[Source, int] = {}
-        # The end of the log, the clock and the last restored event when this listener began.
-        restored = (self._listed.get(ANY_SOURCE, 0), self._last_restored)
-        self._start = (model.log.end, Clock(self._listed, model.folds), restored)
+
+    @property
+    def has_waited(self) -> bool:
+        """True if an event had to wait for the list of a fold that the first cursor names."""
+        return self._follower.has_waited
 
     @property
     def heard(self) -> dict[Source, int]:
         """The cursor as a clock: the time up to which each source was processed."""
-        heard = self._follower.given.copy_times()
-        if self._last_restored != _NONE_RESTORED:
-            heard[LAST_RESTORED] = self._last_restored
-        return heard
-
-    def _may_be_folded(self, slot: Slot) -> bool:
-        """Return True if a list that is not here may cover the original of an event."""
-        return made_by(slot) not in self._listed and any(
-            time >= made_at(slot) and name not in self.model.folds.by_name
-            for name, time in self._named_folds
-        )
-
-    def _waits(self, slot: Slot) -> bool:
-        waits = slot.source == made_by(slot) and self._may_be_folded(slot)
-        self.has_waited |= waits
-        return waits
+        return self._follower.given.copy_times()
 
     def has_news(self) -> bool:
         """Return True if `events` may yield something. Cheap."""
@@ -135,22 +168,41 @@ class Listener:
                     yield event
 
     def _is_repeated(self, slot: Slot) -> bool:
-        """Return True if the listener has processed another update with this event."""
-        given = self._follower.given
-        author = made_by(slot)
-        if slot.source != author:
-            # An event from the future is restamped by its writer, and by each node that had
-            # accepted it (node/clock_repair). The cursor has an entry for the latter copies.
-            stand_ins = bridged_source(author, b"\0")  # no npm id has this name
-            if given.covers(stand_ins, made_at(slot)):
-                return True
-            if made_at(slot) > slot.timestamp and node_of(author) != node_of(slot.source):
-                given.rise(stand_ins, made_at(slot))
-        # An npm peer sends its events to each node that it connects to, and the last copy may win.
-        earlier = self.model.copies.get(slot.slot, ()) if isinstance(self.model, Events) else ()
-        if any(given.covers(source, time) for source, time in earlier):
+        """Return True if the listener has processed this event, or began after it."""
+        follower = self._follower
+        author, time = made_by(slot), made_at(slot)
+        if self._is_repeated_by_npm(slot):
             return True
-        return self._is_known(slot) or slot.timestamp <= self._replaced_until(slot)
+        if not life_of(slot.source) or slot.timestamp < time:  # the follower has not checked these
+            if follower.given.covers(author, time):
+                return True
+        elif slot.timestamp > time and len(follower.given) > IMPORTED_AUTHORS_MAX:
+            follower.shorten(time)
+        # An event from the future is restamped by its writer, and by each node that had accepted
+        # it (node/clock_repair). The cursor has an entry for the latter copies.
+        stand_ins = bridged_source(author, b"\0")  # no npm id has this name
+        if follower.given.covers(stand_ins, time):
+            return True
+        if slot.timestamp < time and node_of(author) != node_of(slot.source):
+            follower.given.rise(stand_ins, time)
+        if slot.timestamp == time and node_of(author) == node_of(slot.source):
+            return False  # the original, perhaps with another end
+        # The first cursor may cover the copy itself: it is a node's clock, or an earlier release's.
+        return (
+            self._first.covers(slot.source, slot.timestamp)
+            or follower.given.covers(ANY_SOURCE, time)
+            or follower.may_be_folded(slot)
+        )
+
+    def _is_repeated_by_npm(self, slot: Slot) -> bool:
+        """Return True if the listener has processed an earlier copy from an npm peer.
+
+        Such a peer sends its events to each node that it connects to, and the last copy may win.
+        """
+        earlier = self.model.copies.get(slot.slot, ()) if isinstance(self.model, Events) else ()
+        if any(self._follower.given.covers(source, time) for source, time in earlier):
+            return True
+        return not life_of(slot.source) and slot.timestamp <= self._replaced_until(slot)
 
     def _replaced_until(self, slot: Slot) -> int:
         """Return up to which time the events of a bridged source are copies of processed ones.
@@ -158,42 +210,18 @@ class Listener:
         This needs no `Events.copies`, which a restart loses. If the source has replaced the last
         event of another source in the cursor, it has replaced the earlier ones, too.
         """
-        if life_of(slot.source):
-            return 0
         if slot.source not in self._replaced:
-            lasts = (self.model.lookup(entry_slot(at, made_by(slot))) for at in self._bridged)
-            times = (last.timestamp for last in lasts if last and last.source == slot.source)
-            self._replaced[slot.source] = max(times, default=0)
+            lasts = {
+                (source, at)
+                for source, at in self._bridged.items()
+                if (last := self.model.lookup(entry_slot(at, made_by(slot))))
+                if last.source == slot.source
+            }
+            if lasts - {(slot.source, self._bridged.get(slot.source))}:
+                # An event that is still here was not replaced, but has the same time by chance.
+                lasts -= {(s, timestamp_of(record)) for _, record, s in self.model.log.entries(0)}
+            self._replaced[slot.source] = max((at for _, at in lasts), default=0)
         return self._replaced[slot.source]
-
-    def _is_known(self, slot: Slot) -> bool:
-        """Return True if the listener has processed this event, although its clock lacks it.
-
-        An import writes events again, oldest first. A copy is skipped if the listener has processed
-        the original or another copy, or started after it was emitted. Otherwise the cursor moves
-        past it: by two entries for all authors, so that it does not grow with their number.
-        """
-        author, time = made_by(slot), made_at(slot)
-        if self._may_be_folded(slot):
-            return True
-        if slot.source == author and slot.timestamp <= time:
-            return False
-        given = self._follower.given
-        rank = (time, int.from_bytes(author[:7], "big"))
-        restored = (given[ANY_SOURCE], self._last_restored)
-        # A copy is read after later updates of its author, and these have moved the cursor. If it
-        # was here from the start, the listener has not come across its original since then.
-        start_end, start_given, start_restored = self._start
-        start_given.refresh()
-        is_early = self._follower.position < start_end
-        heard, limit = (start_given, start_restored) if is_early else (given, restored)
-        if heard.covers(author, time) or rank <= limit:
-            return True
-        # A copy that is older than its name is from clock repair, and one without a life from npm.
-        if time < slot.timestamp and life_of(slot.source) and rank > restored:
-            given.rise(ANY_SOURCE, time)
-            self._last_restored = rank[1]
-        return False
 
     def cursor(self) -> str:
         """Return the cursor as text. `read_cursor` reads it on any node."""

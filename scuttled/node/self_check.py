@@ -426,7 +426,7 @@ class SelfCheck:
         assert peer.link.peer is not None
         if progress.difference is None:
             slots = sorted(mismatch.slot for mismatch in found)[:KEYS_REPORTED_MAX]
-            keys = [slot.decode("utf-8", "replace")[:255] for slot in slots]
+            keys = [_key_name(model, slot)[:255] for slot in slots]
             difference = Difference(model.name, peer.link.peer.name, self._now.wall_ms, keys)
             progress.difference = difference
             self.differences.append(difference)
@@ -444,6 +444,14 @@ class SelfCheck:
         if progress is not None and progress.difference is not None:
             progress.difference.state = "repaired"
             self._notices.info(progress.difference.summary)
+
+
+def _key_name(model: Slots, slot: bytes) -> str:
+    """Return the name of a slot for a report. Only the peer may have it."""
+    if (held := model.lookup(slot)) is not None:
+        return model.title(held)
+    text = slot.decode("utf-8", "replace")
+    return text if model.data_type == "map" or text.isprintable() else slot.hex()
 
 
 def _version(model: Slots) -> Version:

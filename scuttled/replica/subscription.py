@@ -10,7 +10,7 @@ The position takes over each fold of the model once all updates in it were retur
 short as the model's clock.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from heapq import heappop, heappush
 from itertools import chain, islice
 from math import inf
@@ -28,19 +28,11 @@ _Entry = tuple[Stamp, Source, int]  # the last is the position in the log
 class Follower:
     """Follows one model from a clock on. `given` is that clock: what was returned before."""
 
-    def __init__(
-        self,
-        model: Slots,
-        given: Mapping[Source, int] | None = None,
-        is_unclear: Callable[[Slot], bool] | None = None,
-    ) -> None:
-        """An update waits, with later ones of its source, while `is_unclear` returns True."""
+    def __init__(self, model: Slots, given: Mapping[Source, int] | None = None) -> None:
         self.model = model
-        self._is_unclear = is_unclear
         # The clock that describes all updates returned so far.
         self.given = Clock(given, model.folds)
         self._cursor = 0
-        self.position = -1  # in the log, of the update that was returned last
         # Updates that were read from the log and are to be examined next, as a heap.
         self._waiting: list[_Entry] = []
         # Updates that the clock on disk does not cover yet, as a heap for each source. Later
@@ -75,16 +67,15 @@ class Follower:
         self._release()
         while self._waiting:
             stamp, source, position = entry = heappop(self._waiting)
-            if self._is_unclear and self.given.covers(source, timestamp_of(stamp)):
+            if self.given.covers(source, timestamp_of(stamp)):
                 continue  # by a fold that has arrived since
             if source in self._held or not self._is_final(entry):
                 heappush(self._held.setdefault(source, []), entry)
                 continue
             self._take_folds(timestamp_of(stamp))
-            for _, record, _ in self.model.log.entries(position, position + 1):  # none: a hole
+            for _, record, writer in self.model.log.entries(position, position + 1):  # or a hole
                 self.given.rise(source, timestamp_of(stamp))
-                self.position = position
-                return parse(record, source)
+                return parse(record, writer)
         self._take_folds(inf)
         return None
 
@@ -98,15 +89,22 @@ class Follower:
             self._folds_due.pop()
             self.given.rise(name, time)
 
+    def rank(self, record: bytes, source: Source) -> tuple[Stamp, Source]:
+        """Return the time and the source under which an update is ordered, and noted in `given`."""
+        return Stamp(record[:STAMP_BYTES]), source
+
+    def has_to_wait(self, record: bytes, source: Source) -> bool:
+        """Return True if an update can't be returned yet."""
+        return not self.model.durable_clock.covers(source, timestamp_of(record))
+
     def _is_final(self, entry: _Entry) -> bool:
-        """Return whether the clock on disk covers an update, and it can't reappear."""
-        stamp, source, position = entry
-        if self.model.is_disputed(position) and source != self.model.author.source:
-            return False
-        entries = self.model.log.entries(position, position + 1)
-        if self._is_unclear and any(self._is_unclear(parse(r, source)) for _, r, _ in entries):
-            return False
-        return self.model.durable_clock.covers(source, timestamp_of(stamp))
+        """Return whether an update need not wait, and can't reappear."""
+        position = entry[2]
+        for _, record, source in self.model.log.entries(position, position + 1):
+            if self.model.is_disputed(position) and source != self.model.author.source:
+                return False
+            return not self.has_to_wait(record, source)
+        return True
 
     def _release(self) -> None:
         """Examine the updates of a source again if the first one no longer has to be held.
@@ -136,7 +134,8 @@ class Follower:
         self.given.refresh()
         entries = list(islice(log.entries(self._cursor), SCAN_ENTRIES_MAX))
         for position, record, source in entries:
-            if timestamp_of(record) > self.given[source]:
-                heappush(self._waiting, (Stamp(record[:STAMP_BYTES]), source, position))
+            stamp, author = self.rank(record, source)
+            if timestamp_of(stamp) > self.given[author]:
+                heappush(self._waiting, (stamp, author, position))
         self._cursor = entries[-1][0] + 1 if len(entries) == SCAN_ENTRIES_MAX else log.end
         return self._cursor >= log.end

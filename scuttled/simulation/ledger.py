@@ -32,12 +32,13 @@ EXCEPTIONS = {
     "apart": "If machines were apart for longer than `forget_after`, or one was forgotten, had not "
     "joined yet or is a program without a link, a write from that time can outlive a later "
     "deletion or TTL of its key that never saw it.",
-    "newcomer": "What a machine deletes before its first link affects only its own writes.",
+    "newcomer": "What a daemon deletes before its first link affects only its own writes.",
     "clock": "A write made with a wrong clock can win, lose or expire as if it had been made at "
     "the time on that clock, or when the clock was corrected.",
     "lead": "While a clock is ahead, writes of all machines can count as later by that much, up to "
     "`max_clock_skew`.",
-    "npm": "npm peers keep keys that have expired or whose model was dropped.",
+    "npm": "npm peers keep keys that have expired or whose model was dropped. They can miss or "
+    "repeat an imported event, and their own events can run again after an import.",
 }
 TIE_S = 2.0
 UNSAVED_S = 2.0
@@ -437,10 +438,15 @@ class Ledger:
             if view.events is not None and member not in self.npm_peers
         }
         lists = {f"kept on {member}": events for member, events in kept.items()}
+        first = {str(write.value): write for write in reversed(emitted)}
+        imported = {str(write.value) for write in emitted if write.original}
         for member in views:
             if (heard := self.holdings[member].heard) is not None:
+                for payload in imported:  # exception "npm"
+                    is_by_npm = first[payload].member in self.npm_peers and payload in heard
+                    if member in self.npm_peers or is_by_npm:
+                        heard = [*(other for other in heard if other != payload), payload]
                 lists[f"run by the listener on {member}"] = heard
-        first = {str(write.value): write for write in reversed(emitted)}
         for where, events in lists.items():
             for payload, times in Counter(events).items():
                 if payload not in first:

@@ -11,6 +11,7 @@ from scuttled.simulation.ledger import EXCEPTIONS
 from scuttled.simulation.trial import run_fleet
 
 PAGE = Path(__file__).parents[2] / "scuttled" / "docs" / "simulation.md"
+README = Path(__file__).parents[2] / "README.md"
 
 
 def run(seed, names=""):
@@ -24,11 +25,14 @@ def test_a_fleet_loses_nothing(story):
     assert outcome.counts[story]
 
 
-# Runs that release 2936c790 fails.
+# Runs that once failed. Release 2936c790 fails the first three.
 KEPT = {
     "a RESET replaces a state": (10, "newcomer retire"),
     "a step of the clock writes data again": (4, "step deleting ttl"),
     "a source is used twice": (1, "database"),
+    "restored events were skipped": (106, ""),
+    "a restored event ran twice": (307, ""),
+    "two npm peers emitted at the same time": (147, ""),
 }
 
 
@@ -58,6 +62,6 @@ def test_a_run_finds_a_cursor_that_repeats_events(monkeypatch):
 
 
 def test_the_manual_has_each_scenario_and_each_exception():
-    page = " ".join(PAGE.read_text("utf-8").split())
-    expected = [*(f"`{name}`" for name in scenarios.SCENARIOS), *EXCEPTIONS.values()]
-    assert [text for text in expected if text not in page] == []
+    page, readme = (" ".join(path.read_text("utf-8").split()) for path in (PAGE, README))
+    assert [name for name in scenarios.SCENARIOS if f"`{name}`" not in page] == []
+    assert [text for text in EXCEPTIONS.values() if text not in readme] == []

@@ -6,11 +6,14 @@ import pytest
 from support.scenes import node_id, pull, receive, saved
 
 from scuttled.errors import DataError, UsageError
+from scuttled.models import events as events_module
+from scuttled.models.entries import entry_slot
 from scuttled.models.events import ANY_SOURCE, Events, Listener, read_cursor
-from scuttled.replica.change import BYTES
+from scuttled.replica.change import BYTES, make_change
 from scuttled.replica.hlc import Author
+from scuttled.replica.signatures import bridged_source
 from scuttled.replica.subscription import Follower
-from scuttled.replica.update import TICKS_PER_MS
+from scuttled.replica.update import TICKS_PER_MS, make_source, stamp
 from scuttled.replica.version_vector import Clock
 
 
@@ -147,21 +150,58 @@ def test_events_that_two_nodes_restore_are_received_once():
     assert payloads(Listener(other, heard=cursor)) == []
 
 
-def test_a_small_cursor_resumes_after_each_restored_event_of_many_authors():
-    """All were emitted at the same time."""
+def test_a_small_cursor_resumes_after_each_restored_event_of_many_authors(monkeypatch):
+    monkeypatch.setattr(events_module, "IMPORTED_AUTHORS_MAX", 8)
     old, new = some_events(200), some_events(201)
     for number in range(1, 51):
         author = some_events(number)
+        author.author.now_ms = lambda number=number: 1_000_000 + number // 3  # some are equal
         emit(author, number)
         pull(old, author)
+    new.author.now_ms = lambda: 2_000_000
     restore(new, old.to_export())
     cursor, received = {}, []
     for _ in range(50):
         listener = Listener(new, heard=cursor)
         received.append(int(next(listener.events()).payload))
         cursor = read_cursor(listener.cursor())
+        assert len(cursor) < 15
     assert received == list(range(1, 51))
-    assert len(cursor) == 3
+    assert payloads(Listener(new, heard=cursor)) == []
+
+
+def test_a_later_import_may_bring_older_events_of_another_author():
+    offline, old, new = some_events(1), some_events(2), some_events(3)
+    emit(offline, "late")
+    old.author.now_ms = lambda: 1_500_000
+    new.author.now_ms = lambda: 2_000_000
+    emit(old, "first")
+    listener = Listener(new)
+    for expected in (b"first", b"late"):
+        restore(new, old.to_export())
+        assert payloads(listener) == [expected]
+        pull(old, offline)
+
+
+def test_an_event_whose_end_was_moved_is_new_to_a_listener_that_began_later():
+    model = some_events()
+    emit(model, "booted")
+    (slot,) = model.shown()
+    here = some_events(2)
+    moved = make_source(node_id(1), 2)
+    here.accept_verified(moved, [model.entry(slot.slot)[0]])
+    here.commit([(moved, slot.timestamp)])
+    assert payloads(Listener(here, heard={ANY_SOURCE: slot.timestamp + 1})) == [b"booted"]
+
+
+def test_events_of_two_npm_peers_may_have_the_same_time():
+    model = some_events()
+    first, second = (bridged_source(model.author.source, name) for name in (b"P", b"Q"))
+    for source in (first, second):
+        slot = entry_slot(5, bridged_source(b"", source))
+        model.accept_verified(source, [stamp(5) + make_change(slot, BYTES, b"\1\0\1e" + source)])
+        model.commit([(source, 5)])
+    assert payloads(Listener(model, heard={first: 5})) == [second]
 
 
 def test_restored_events_are_not_hidden_by_later_ones_of_their_author():
@@ -172,7 +212,9 @@ def test_restored_events_are_not_hidden_by_later_ones_of_their_author():
         new.emit(event["name"], event["payload"], event["entry"])
     emit(old, "later")
     pull(new, old)
-    assert sorted(payloads(Listener(new))) == [b"later", b"restored"]
+    first = Listener(new)
+    assert next(first.events()).payload == b"restored"
+    assert payloads(Listener(new, heard=first.heard)) == [b"later"]
 
 
 @pytest.mark.parametrize(

@@ -108,6 +108,17 @@ def test_a_lost_key_comes_back_and_is_reported(pair):
     assert any("differed from that of n1 (k7)" in line for line in pair.two.notices.warnings)
 
 
+def test_a_report_names_the_sum_of_a_counter_by_its_source(pair):
+    counter = pair.one.model_to_write("hits", "counter")
+    counter.add(1)
+    pair.one.accepted(counter)
+    pair.run(1)
+    (slot,) = counter.shown()
+    pair.two.models["hits"].vacate([slot.slot])
+    pair.run(30)
+    assert {report[1] for report in pair.reports} == {counter.title(slot), slot.slot.hex()}
+
+
 def test_a_lost_key_is_found_while_its_bucket_and_all_others_never_rest(monkeypatch):
     pair = Pair(monkeypatch, keys=1500)
     assert len({bucket_of(b"k%d" % n) for n in range(1500) if n != 7}) == 256
