@@ -7,7 +7,8 @@ that time. It sends nothing, so a wrong clock hides leases only on its own machi
 start it continues where the last run ended. It takes over the time of the wall clock once that is
 confirmed, by linked peers, or on a node without other members by a long wait. A lease that has
 ended by the trusted time stays ended, and only such a lease is collected. One that only the wall
-clock has hidden is shown again when that clock is set back.
+clock has hidden is shown again when that clock is set back, but not to before the trusted time:
+such a clock says nothing until it is confirmed.
 
 *Moving an end.* A lease that was set before a step of the clock ends too early or too late. The
 node corrects its own leases if no peer can have relied on their end: they were never sent, or were
@@ -55,8 +56,13 @@ class Expiry:
         self._agreed_s: float | None = None
         # True if a linked peer had the same time at the last call of `compare`.
         self._has_witness = False
-        # The part of `doubt_ms` that no linked peer supported at the last call of `expire`.
-        self._disputed_ms = 0
+        # True if there is a sign that the wall clock is wrong: see `Timekeeping.is_suspect`.
+        self.is_suspect = False
+        # At the last call of `expire`: the part of `doubt_ms` that no linked peer supported, and
+        # whether the clock was suspect.
+        self._dispute = (0, False)
+        # True if hidden leases were not examined, since the wall clock is behind the trusted time.
+        self._is_revival_due = False
         # Own leases above this timestamp have an end that fits the present wall clock.
         self.right_after = 0
         # Own updates up to this timestamp may have been sent to a peer.
@@ -85,13 +91,14 @@ class Expiry:
 
         Readers that wait at a hidden lease may then go on: see `Slots.is_disputed`.
         """
-        before_ms = self._disputed_ms
-        self._disputed_ms = 0 if self._has_witness else max(self.doubt_ms, 0)
+        disputed_ms = 0 if self._has_witness else max(self.doubt_ms, 0)
+        before, self._dispute = self._dispute, (disputed_ms, self.is_suspect)
         for model in self._models():
-            model.agreed_ms = wall_ms - self._disputed_ms
+            model.agreed_ms = wall_ms - disputed_ms
+            model.is_clock_suspect = self.is_suspect
             if model.expire(wall_ms):
                 self._changed(model)
-        return self._disputed_ms != before_ms
+        return self._dispute != before
 
     # --- the trusted time ---
 
@@ -110,7 +117,7 @@ class Expiry:
         had_doubt = self.doubt_ms != 0
         self._set_doubt(self.doubt_ms + step_ms, wall_ms)
         if abs(step_ms) > self._skew_ms:
-            self._has_witness = False
+            self._has_witness, self.is_suspect = False, True
             # Writes between the step and this call have used the new time, if it is later.
             earliest_new = (previous_ms + step_ms) * TICKS_PER_MS
             if previous_last < earliest_new:
@@ -134,7 +141,7 @@ class Expiry:
         """
         self._has_witness = has_witness
         if any(agreeing):
-            self.move_ends(now.wall_ms)
+            self._accept_clock(now.wall_ms)
         if not self.doubt_ms:
             return
         members = self._members
@@ -147,7 +154,14 @@ class Expiry:
         else:
             wait_ms = members.settings.collect_age_ms * (1 if others else ALONE_WAITS)
             if (now.mono_s - self._agreed_s) * 1000 >= wait_ms:
+                self._accept_clock(now.wall_ms)
                 self._set_doubt(0, now.wall_ms)
+
+    def _accept_clock(self, wall_ms: int) -> None:
+        """Do what has waited for a sign that the wall clock is right."""
+        self.move_ends(wall_ms)
+        if self._is_revival_due and wall_ms >= PLAUSIBLE_MS:
+            self._revive(wall_ms, wall_ms - self.doubt_ms, is_accepted=True)
 
     def _set_doubt(self, doubt_ms: int, wall_ms: int) -> None:
         self.doubt_ms = doubt_ms if abs(doubt_ms) > self._skew_ms else 0
@@ -156,15 +170,18 @@ class Expiry:
         is_ahead = self._author.hlc.last // TICKS_PER_MS > wall_ms + self._skew_ms
         self._members.trusted_ms = wall_ms - self.doubt_ms if self.doubt_ms > 0 or is_ahead else 0
 
-    def _revive(self, wall_ms: int, trusted_ms: int) -> None:
+    def _revive(self, wall_ms: int, trusted_ms: int, *, is_accepted: bool = False) -> None:
         """Show the hidden leases again that have time left, by both clocks."""
+        # The trusted time lacks the length of stops, so it can't tell by itself what has time left.
+        self._is_revival_due = wall_ms < trusted_ms - self._skew_ms and not is_accepted
         latest_ms = max(wall_ms, trusted_ms)
 
         def has_time_left(lease: Slot) -> bool:
             # A lease that was set at a later time was set by the same clock that has ended it.
-            is_later = latest_ms < lease.timestamp // TICKS_PER_MS <= lease.expires_ms
+            set_ms = lease.timestamp // TICKS_PER_MS
+            is_later = latest_ms + self._skew_ms < set_ms <= lease.expires_ms
             end_ms = lease.expires_ms + min(self._shift_ms(lease), 0)
-            return end_ms > latest_ms and not is_later
+            return end_ms > latest_ms and not is_later and not self._is_revival_due
 
         for model in self._models():
             if model.revive(has_time_left):

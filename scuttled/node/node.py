@@ -389,6 +389,7 @@ class Node(Host[Link]):
         self.time.note_links(peers, now)
         agrees = self.time.agrees
         self.expiry.compare(now, [*map(agrees, peers)], has_witness=any(map(agrees, links)))
+        self.expiry.is_suspect = self.time.is_suspect(now)
         self.cleanup.doubt_ms = max(self.expiry.doubt_ms, 0)
         is_ready = self.durability.is_settled and not self.duplicate_id
         if is_ready and self.time.may_take_back(peers, now):

@@ -116,6 +116,10 @@ class Timekeeping:
         if at_s >= self.jumped_s and (peer in self._clocks or len(self._clocks) < CLOCKS_MAX):
             self._clocks[peer] = _PeerClock(name, skew_ms, at_s)
 
+    def is_suspect(self, now: Instant) -> bool:
+        """Return whether most peers reject the wall clock, or still may, as it was just set."""
+        return now.mono_s - self.jumped_s < MEASUREMENT_S or bool(self.outlier)
+
     def measure(self, hlc_ms: int, wall_ms: int) -> None:
         """Determine whether our timestamps are too far ahead."""
         ahead_ms = hlc_ms - wall_ms

@@ -95,6 +95,12 @@ class Slots(Scuttlebutt):
         self._expired_ms = 0
         # Leases that end after this time may be hidden by a wrong clock: see node/expiry.
         self.agreed_ms: float = inf
+        # True if there is a sign that it is wrong. A mere stop of the daemon is none.
+        self.is_clock_suspect = False
+        # For `is_disputed`: the log position up to which it has read, and the latest timestamp of
+        # each source that was shown then.
+        self._read_to = 0
+        self._latest_shown: dict[Source, int] = {}
         # A deletion has to be remembered, or a replica that missed it would bring the value back.
         # Expired slots wait here, too: every node notices the expiry by itself, but does not know
         # whether all members have received the slot. With their log positions, the oldest first,
@@ -331,11 +337,27 @@ class Slots(Scuttlebutt):
         return self._expiries[0][0] if self._expiries else None
 
     def is_disputed(self, position: int) -> bool:
-        """Return True if the update at a log position has expired by a clock that may be wrong."""
+        """Return True if a reader should wait at a log position: a wrong clock may have hidden it.
+
+        Unless the clock is suspect, that is so only while waiting costs nothing: no later update of
+        the same source is shown.
+        """
         if self._expiries or self._expired:
             for _, record, source in self.log.entries(position, position + 1):
-                return self.agreed_ms < parse(record, source).expires_ms <= self.now_ms()
+                lease = parse(record, source)
+                if self.agreed_ms < lease.expires_ms <= self.now_ms():
+                    return self.is_clock_suspect or not self._has_shown_after(lease)
         return False
+
+    def _has_shown_after(self, lease: Slot) -> bool:
+        """Return True if a later update of the same source is shown, or was at an earlier call."""
+        latest, now_ms = self._latest_shown, self.now_ms()
+        for _, record, source in self.log.entries(max(self._read_to, self.log.origin)):
+            slot = parse(record, source)
+            if slot.kind != OWN and self.is_shown(slot, now_ms):
+                latest[source] = max(latest.get(source, 0), slot.timestamp)
+        self._read_to = self.log.end
+        return latest.get(lease.source, 0) > lease.timestamp
 
     def leases(self) -> list[Slot]:
         """Return all slots that will expire, or have expired."""
@@ -352,6 +374,7 @@ class Slots(Scuttlebutt):
         Readers receive them again.
         """
         ended = self.ended()
+        self._read_to, self._latest_shown = 0, {}  # They were read with another clock.
         for lease in filter(has_time_left, ended):
             slot = lease.slot
             position = self._slots[slot]

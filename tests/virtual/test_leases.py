@@ -155,3 +155,23 @@ def test_an_ended_lease_stays_ended_if_the_clock_is_set_back(fleet, restart, bef
     assert keys(a) == []
     a.restart()
     assert keys(a) == []
+
+
+@pytest.mark.parametrize("error_s", [-HOUR, TO_1970])
+def test_a_lease_that_ended_soon_after_a_stop_stays_ended(fleet, daemon, error_s):
+    daemon.cli("set", "k", "v", "--ttl", "130s")
+    set_clock(fleet, daemon, 120, restart=True)
+    fleet.time.sleep(10)
+    set_clock(fleet, daemon, error_s, restart=True)
+    assert keys(daemon) == []
+    set_clock(fleet, daemon, 120)
+    assert keys(daemon) == []
+
+
+def test_a_hidden_lease_comes_back_once_a_clock_that_went_back_is_confirmed(fleet):
+    a = started(fleet, "a", HOUR)
+    a.cli("set", "k", "v", "--ttl", "1d")
+    set_clock(fleet, a, YEAR, restart=True)
+    set_clock(fleet, a, 0, restart=True)
+    fleet.time.sleep(105)
+    assert keys(a) == ["k"]

@@ -91,3 +91,54 @@ def test_an_event_that_two_nodes_restamp_is_delivered_once():
         received += names(listener)
         cursor = listener.heard
     assert received == ["first", "second"]
+
+
+def after_a_stop(stop_ms):
+    """Return a machine that has started again after a stop. A peer had sent it two events."""
+    one, two = Machine(1), Machine(2)
+    two.events.emit("early")
+    two.wall_ms += HOUR // 4
+    two.events.emit("late")
+    one.wall_ms = two.wall_ms
+    pull(one.events, two.events)
+    one.wall_ms = WALL + stop_ms
+    one.node.expiry.begin(one.wall_ms)
+    one.node.expire(one.wall_ms)
+    return one
+
+
+def test_an_event_that_expired_during_a_stop_does_not_hold_up_later_ones():
+    machine = after_a_stop(HOUR // 2 + 1000)
+    assert names(Listener(machine.events)) == ["late"]
+
+
+def test_a_listener_waits_at_events_that_a_start_with_a_wrong_clock_hides():
+    machine = after_a_stop(24 * HOUR)
+    listener = Listener(machine.events)
+    assert names(listener) == []
+    machine.wall_ms = WALL + HOUR // 4
+    machine.node.expiry.follow_clock(machine.wall_ms, HOUR // 4 - 24 * HOUR, is_linked=False)
+    machine.node.expire(machine.wall_ms)
+    assert names(listener) == ["early", "late"]
+
+
+def test_later_events_wait_behind_one_that_a_step_of_the_clock_hides():
+    one, two = Machine(1), Machine(2)
+    two.events.emit("short")
+    two.events.set_options(WALL, keep_ms=2 * HOUR)
+    two.events.emit("long")
+    linked(one.node, two.node).hang_up()
+    listener = Listener(one.events)
+    one.set_clock(WALL + HOUR)
+    assert names(listener) == []
+    one.set_clock(WALL)
+    assert names(listener) == ["short", "long"]
+
+
+def test_a_hidden_lease_comes_back_although_its_writer_was_a_little_ahead():
+    one, two = Machine(1), Machine(2, WALL + 5000)
+    two.events.emit("deploy")
+    linked(one.node, two.node).hang_up()
+    one.set_clock(WALL + HOUR)
+    one.set_clock(WALL)
+    assert len(one.events.shown()) == 1
