@@ -149,6 +149,7 @@ class Member:
     knows_folds: bool = False  # False for earlier releases
     slept_ms: int = 0  # when its machine last woke up; 0 if it was never suspended
     trusted_ms: int = 0  # see `Membership.trusted_ms`
+    moved: tuple[int, ...] = ()  # see `Membership.moved`
     # By model, the position in this node's log up to which the member had everything on disk when
     # its link ended.
     acked: dict[str, int] | None = None
@@ -198,6 +199,8 @@ class Membership:
         self.slept_ms = 0
         # The trusted time for the next start, or 0 if timestamps show it: see node/expiry.
         self.trusted_ms = 0
+        # What the next start needs to undo a move of leases' ends, or (): see node/expiry.
+        self.moved: tuple[int, ...] = ()
         # How far the wall clock has jumped since the rows were read. This time is subtracted from
         # the time for which a member has been down.
         self.clock_jump_ms = 0
@@ -216,7 +219,7 @@ class Membership:
         self.read()
         if me := self.known.get(self.author.node_id):
             self.slept_ms = me.slept_ms
-            self.trusted_ms = me.trusted_ms
+            self.trusted_ms, self.moved = me.trusted_ms, me.moved
         away_ms = wall_ms - hlc_ms
         if hlc_ms and away_ms > self.settings.forget_after_ms // 2:
             self.note_clock_jump(away_ms)
@@ -294,6 +297,9 @@ class Membership:
         member.slept_ms = slept_ms if type(slept_ms) is int else 0
         trusted_ms = fields.get("trusted")
         member.trusted_ms = trusted_ms if type(trusted_ms) is int else 0
+        moved = fields.get("moved")
+        is_valid = isinstance(moved, list) and list(map(type, moved)) == [int] * 4
+        member.moved = tuple(moved or ()) if is_valid else ()
         if fields.get("stopped") is True:
             self.stopped[node_id] = row.timestamp // TICKS_PER_MS
 
@@ -434,6 +440,7 @@ class Membership:
             "stopped": self.is_stopping,
             "slept": self.slept_ms,
             "trusted": self.trusted_ms if self.stored else 0,
+            "moved": self.moved if self.stored else (),
             "life": self.author.life,
             "folds": True,
         }

@@ -14,7 +14,9 @@ such a clock says nothing until it is confirmed.
 node corrects its own leases if no peer can have relied on their end: they were never sent, or were
 set before the machine knew the time. The copy keeps its timestamp, under a higher life of this node
 that is used for nothing else. It therefore outranks the original, and loses to all that the
-original loses to (I2).
+original loses to (I2). A node without other members can ask no peer, and moves ends at once. If
+its clock returns to the old time before the step is confirmed, even in a later run, it undoes that.
+Ends that an import has brought are never moved: they were not computed with this clock.
 
 Differences up to `max_clock_skew` are ignored, as they are between nodes.
 """
@@ -22,10 +24,11 @@ Differences up to `max_clock_skew` are ignored, as they are between nodes.
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from hashlib import blake2b
+from typing import NamedTuple
 
 from scuttled.errors import Refused
 from scuttled.membership.membership import Membership
-from scuttled.node.timekeeping import PLAUSIBLE_MS
+from scuttled.node.timekeeping import JUMP_MS, PLAUSIBLE_MS
 from scuttled.replica.change import Slot
 from scuttled.replica.hlc import LIFE_MAX
 from scuttled.replica.slots import Slots
@@ -35,6 +38,16 @@ from scuttled.replica.update import TICKS_PER_MS, Instant, Source, life_of, make
 # many times as long.
 ALONE_WAITS = 10
 STEPS_MAX = 64  # steps of the clock that wait for a confirmation (I7)
+IMPORTS_MAX = 64  # imports whose timestamps are remembered (I7)
+
+
+class _Move(NamedTuple):
+    """A move of ends that no other clock has confirmed."""
+
+    after: int  # It concerns own leases above this timestamp,
+    last: int  # up to this one.
+    shift_ms: int
+    from_ms: int  # the old time at the step
 
 
 class Expiry:
@@ -69,6 +82,8 @@ class Expiry:
         self._sent = 0
         # The steps that leases were not moved by yet: the last timestamp before each, and its size.
         self._steps: list[tuple[int, int]] = []
+        # The imports of leases: the last timestamp before each, and its own last one.
+        self._imports: dict[int, int] = {}
         # The wall clock and the last timestamp at the previous call of `follow_clock`.
         self._previous = (0, 0)
 
@@ -79,6 +94,7 @@ class Expiry:
     def begin(self, wall_ms: int) -> None:
         """Continue the trusted time of the last run. Call this before anything is written."""
         self.right_after = self._sent = last = self._author.hlc.last
+        self._undo_move(wall_ms)
         trusted_ms = self._members.trusted_ms
         if trusted_ms:
             self._revive(wall_ms, trusted_ms)
@@ -128,7 +144,12 @@ class Expiry:
             self._steps.append((last, step_ms))
             self.right_after = last
             is_alone = self._members.count(wall_ms) == 1
-            if is_alone or wall_ms - step_ms < PLAUSIBLE_MS:
+            from_ms = wall_ms - step_ms
+            self._undo_move(wall_ms)
+            if is_alone and from_ms >= PLAUSIBLE_MS and not self._members.moved:
+                after = max([self._sent, *self._imports.values()])
+                self._members.moved = _Move(after, last, 0, from_ms) if after < last else ()
+            if is_alone or from_ms < PLAUSIBLE_MS:
                 self.move_ends(wall_ms)
         if had_doubt:
             self._revive(wall_ms, wall_ms - self.doubt_ms)
@@ -143,6 +164,7 @@ class Expiry:
         if any(agreeing):
             self._accept_clock(now.wall_ms)
         if not self.doubt_ms:
+            self._members.moved = ()
             return
         members = self._members
         others = [member.node_id for member in members.others(now.wall_ms)]
@@ -192,6 +214,13 @@ class Expiry:
     def note_link(self) -> None:
         """Record that a peer may have all that was written until now."""
         self._sent = self._author.hlc.last
+        self._members.moved = ()
+
+    def note_import(self, after: int) -> None:
+        """Record that the ends of all leases since the timestamp `after` were given as dates."""
+        self._imports[after] = self._author.hlc.last
+        if len(self._imports) > IMPORTS_MAX:
+            del self._imports[next(iter(self._imports))]
 
     def note_restamped(self, limit: int) -> None:
         """Record that the updates above the timestamp `limit` were written again."""
@@ -206,6 +235,8 @@ class Expiry:
         had_no_time = min(time // TICKS_PER_MS, lease.expires_ms) < PLAUSIBLE_MS
         if not (time > self._sent or had_no_time):
             return 0
+        if any(after < time <= last for after, last in self._imports.items()):
+            return 0
         shift_ms = sum(step_ms for last, step_ms in self._steps if time <= last)
         return shift_ms if abs(shift_ms) > self._skew_ms else 0
 
@@ -213,11 +244,37 @@ class Expiry:
         """Move the ends of own leases by the steps of the clock, which is taken to be right now."""
         if not self._steps or wall_ms < PLAUSIBLE_MS:
             return
+        self._move(wall_ms, self._shift_ms)
+        if self._members.moved and (move := _Move(*self._members.moved)).last > self._sent:
+            shift_ms = move.shift_ms + sum(ms for last, ms in self._steps if move.last <= last)
+            is_moved = abs(shift_ms) > self._skew_ms
+            self._members.moved = move._replace(shift_ms=shift_ms) if is_moved else ()
+        self._steps.clear()
+        self.right_after = min(self.right_after, self._sent)
+
+    def _undo_move(self, wall_ms: int) -> None:
+        """Undo the unconfirmed move of an earlier run, if the clock shows the old time again."""
+        if not self._members.moved:
+            return
+        after, last, shift_ms, from_ms = _Move(*self._members.moved)
+        passed_ms = wall_ms - from_ms + JUMP_MS
+        # After a step forward, all from the new time on is taken to continue that time.
+        if last > self._sent or passed_ms < 0 or 0 < shift_ms <= passed_ms + self._skew_ms:
+            return
+
+        def back_ms(lease: Slot) -> int:
+            is_own = node_of(lease.source) == self._author.node_id
+            return -shift_ms if is_own and after < lease.timestamp <= last else 0
+
+        self._move(wall_ms, back_ms)
+        self._members.moved = ()
+
+    def _move(self, wall_ms: int, shift_of: Callable[[Slot], int]) -> None:
         trusted_ms = wall_ms - self.doubt_ms
         for model in self._models():
             old_end = model.log.end
             for lease in sorted(model.leases(), key=lambda lease: lease.timestamp):
-                shift_ms = self._shift_ms(lease)
+                shift_ms = shift_of(lease)
                 end_ms = max(lease.expires_ms + shift_ms, 1)
                 if not shift_ms or max(end_ms, lease.expires_ms) <= wall_ms:
                     continue
@@ -228,8 +285,6 @@ class Expiry:
                     model.adopt(lease.ending(end_ms), lease.timestamp, self._above(lease, wall_ms))
             if model.log.end > old_end:
                 self._changed(model)
-        self._steps.clear()
-        self.right_after = min(self.right_after, self._sent)
 
     def _above(self, lease: Slot, wall_ms: int) -> Source:
         """Return the source for the copy of a lease: a higher life, new for each correction."""

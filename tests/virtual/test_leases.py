@@ -175,3 +175,42 @@ def test_a_hidden_lease_comes_back_once_a_clock_that_went_back_is_confirmed(flee
     set_clock(fleet, a, 0, restart=True)
     fleet.time.sleep(105)
     assert keys(a) == ["k"]
+
+
+@pytest.mark.parametrize("error_s", [-24 * HOUR, YEAR])
+@pytest.mark.parametrize("boot", ["right", "wrong", "1970"])
+def test_a_wrong_step_and_a_restart_do_not_change_the_end_of_a_lease(fleet, daemon, error_s, boot):
+    daemon.cli("set", "short", "v", "--ttl", "2s")
+    daemon.cli("set", "long", "v", "--ttl", "1h")
+    before = daemon.json("get", "long")[0]["expires_ms"]
+    set_clock(fleet, daemon, error_s)
+    set_clock(fleet, daemon, {"right": 0, "wrong": error_s, "1970": TO_1970}[boot], restart=True)
+    set_clock(fleet, daemon, 0)
+    for _ in range(2):
+        assert keys(daemon) == ["long"]
+        assert daemon.json("get", "long")[0]["expires_ms"] == before
+        daemon.restart()
+
+
+@pytest.mark.parametrize("error_s", [-HOUR, HOUR])
+def test_an_end_that_was_corrected_stays_so_after_a_restart(fleet, error_s):
+    a = started(fleet, "a", error_s)
+    a.cli("set", "k", "v", "--ttl", "2h")
+    set_clock(fleet, a, 0)
+    a.restart()
+    left_ms = a.json("get", "k")[0]["expires_ms"] - a.node.wall_ms
+    assert left_ms == pytest.approx(2 * HOUR * 1000, abs=15_000)
+
+
+@pytest.mark.parametrize("error_s", [None, -24 * HOUR], ids=["1970", "behind"])
+def test_setting_the_clock_does_not_move_the_end_of_an_imported_key(
+    fleet, daemon, tmp_path, error_s
+):
+    daemon.cli("set", "k", "v", "--ttl", "1h")
+    daemon.cli("export", str(tmp_path / "backup"))
+    new = started(fleet, "new", error_s or ahead_to_1970(fleet))
+    new.cli("import", str(tmp_path / "backup"))
+    new.cli("set", "own", "v", "--ttl", "1h")
+    set_clock(fleet, new, 0)
+    assert keys(new) == ["k", "own"]
+    assert new.json("get", "k")[0]["expires_ms"] == daemon.json("get", "k")[0]["expires_ms"]
