@@ -219,7 +219,10 @@ class Node(Host[Link]):
     @property
     def _is_newcomer(self) -> bool:
         """True if this node knows no other daemon. Programs may have its updates, though."""
-        return self.alone or self.members.known.keys() <= {self.author.node_id}
+        if self.alone:
+            return True
+        # A repair of the clock may have removed the rows of others.
+        return self.members.known.keys() <= {self.author.node_id} and not self.replaced.taken_back
 
     def merge_notes(self) -> list[str]:
         """Return what becomes of this node's data when it meets another cluster, as sentences."""

@@ -435,10 +435,13 @@ class Slots(Scuttlebutt):
         slots = [] if self.keeps_deleted else list(self._tombstones)
         if self._void is not None:
             slots.append(CLEAR)
-            self._void = None
+        entries = (self.log.entry(self._slots[slot]) for slot in slots)
+        times = [(source, timestamp_of(record)) for record, source in entries]
+        if not self.clock.covers_all(times):  # they are from other nodes, after all
+            return False
+        self._void = None
         if not alone:
-            entries = [self.log.entry(self._slots[slot]) for slot in slots]
-            self.floor.merge((source, timestamp_of(record)) for record, source in entries)
+            self.floor.merge(times)
         self.vacate(slots)
         return bool(slots)
 

@@ -37,6 +37,8 @@ KEPT = [
     (Meetings, 18353, "as 11753, with two that had not folded yet"),
     (Meetings, 38021, "as 11753, after a cut"),
     (Meetings, 41377, "as 11753"),
+    (Meetings, 108, "a write outlived a deletion on one node, and only a repair spreads it"),
+    (SharedFutures, 67, "after a repair of its clock, a member took itself for a newcomer"),
     (Futures, 27, "a node with a model that had been dropped did not start again"),
     (Futures, 363, "a CLOCK that was held back counted as sent, so nothing followed it"),
     (Futures, 4429, "a clock that went back by half a second looked like a state that was reset"),

@@ -308,6 +308,7 @@ class Meetings(Encounters):
             self.absent = {count - 1}
         # Values that a writer saw and replaced.
         self.replaced = set()
+        self.removals = []  # key and rank of each deletion and lease
         if self.known:
             self._all_meet()
 
@@ -349,10 +350,13 @@ class Meetings(Encounters):
                 walker.unsaved.append(seen.payload)
         self._values += 1
         if rng.random() < 0.4:
-            model.discard(key, now.wall_ms)
+            removal = model.discard(key, now.wall_ms)
         else:
             ttl_ms = rng.choice((0, 0, 0, 1000, 5000))
-            model.put(key, TEXT, b"%d" % self._values, now.wall_ms, ttl_ms=ttl_ms)
+            update = model.put(key, TEXT, b"%d" % self._values, now.wall_ms, ttl_ms=ttl_ms)
+            removal = update if ttl_ms else None
+        if removal is not None:
+            self.removals.append((key.encode(), (removal.timestamp, removal.source)))
         walker.node.accepted(model)
         if rng.random() < 0.8:
             self._save_some(walker)
@@ -393,11 +397,24 @@ class Meetings(Encounters):
     def _end(self):
         for walker in self.walkers:
             walker.offset_ms = 0
+        for _ in range(3):
+            self._all_meet()
+        if self.resets and any(map(self._has_outlived, self.there)):
+            for wire in self.wires.values():  # as the self-check of a daemon would
+                wire.links[0].exchange.start_repair(DEFAULT_MODEL)
         for key, value in self._converge().items():
             came_back = value in self.replaced and not self.resets
             assert not came_back, f"{key}={value!r} had been replaced, and came back"
         if self.known and not (self.forgetting or self.newcomers):
             assert not self.resets, "members that know each other were reset"
+
+    def _has_outlived(self, walker):
+        """Return True if a node shows a write that has outlived a later deletion or lease."""
+        return any(
+            slot.slot == key and (slot.timestamp, slot.source) < rank
+            for slot in walker.model.shown()
+            for key, rank in self.removals
+        )
 
     def _leftover(self, walker):
         count = walker.model.tombstones
