@@ -31,10 +31,11 @@ have written since.
 
 Leases keep their length, and the entries of a log keep their names, so no event is delivered twice.
 
-Three things can still go wrong. An old value can return if a peer that holds it compares no clocks
+Four things can still go wrong. An old value can return if a peer that holds it compares no clocks
 until its time has come. A deletion that was made in the future, and that all nodes there have
-forgotten since, may be undone. And if most of the clocks that a node compares with are behind, it
-restamps updates that were correct.
+forgotten since, may be undone. If most of the clocks that a node compares with are behind, it
+restamps updates that were correct. And a clock that all nodes gave up is not taken back if one of
+the removed updates is never replaced.
 
 tests/support/nodes/encounters tries these rules at random, also with each of them broken.
 """

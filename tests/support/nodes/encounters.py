@@ -68,7 +68,11 @@ class Walker:
 
     def shown(self, keys, wall_ms):
         found = {key: self.model.find(key, wall_ms) for key in keys}
-        return {key: slot.payload for key, slot in found.items() if slot is not None}
+        # A wrong clock has set such an end. Nodes that shared it may have ended the lease for good.
+        latest_ms = wall_ms + HOUR_MS // 2
+        return {
+            k: slot.payload for k, slot in found.items() if slot and slot.expires_ms < latest_ms
+        }
 
 
 class Wire(Line):
@@ -629,6 +633,10 @@ class Futures(Encounters):
             return f"n{walker.number} is ahead"
         covers = walker.model.clock.covers
         held = [(source, timestamp_of(record)) for _, record, source in walker.model.log.entries()]
+        # A join does not replace a clock that waits for a key whose deletion is forgotten.
+        waiting = [one for w in self.there for one in w.node.replaced.given_up if self.resets]
+        if any(one.model.lookup(slot) is None for one in waiting for slot in one.slots):
+            return ""
         if self.dead or self.uncovered or all(covers(source, time) for source, time in held):
             return ""
         return f"the clock of n{walker.number} does not cover its log"
