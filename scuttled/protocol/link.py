@@ -112,6 +112,7 @@ class Heartbeat:
         self.sent_s = now.mono_s  # when this end last sent anything
         self.pinged_s = -inf  # when the last PING was sent
         self._awaits_pong = False  # the last PING is not answered yet
+        self.has_crossed = False  # a PING of the peer arrived before that answer
         self.flow_control: FlowControl | None = None  # None: the peer does not support it
         # Whether our PINGs exchange rates, or the peer's. If both did, exchanges would cross.
         self.leads = False
@@ -128,12 +129,14 @@ class Heartbeat:
     def ping(self, now: Instant, clocks: bytes) -> Ping:
         """Return the next PING, with a hash over all clocks."""
         self._awaits_pong = True
+        self.has_crossed = False
         self.pinged_s = now.mono_s
         self._reported = self.flow_control.reports(now.mono_s) if self.flow_control else {}
         return Ping(int(now.mono_s * 1000), now.wall_ms, clocks, self._reported)
 
     def answer(self, ping: Ping, now: Instant) -> Pong:
         """Return the PONG for a peer's PING, and apply the rates in it."""
+        self.has_crossed |= self._awaits_pong
         ours = self.flow_control.reports(now.mono_s) if self.flow_control else {}
         self._exchange_rates(ours, ping.flows, now, exchanges=not self.leads)
         return Pong(ping.sent_ms, now.wall_ms, ours)
@@ -403,6 +406,8 @@ class Link(LinkState):
             case Pong():
                 if self.heartbeat.receive_pong(message, now):
                     self.exchange.delivered(self.heartbeat.pinged_s, self.heartbeat.rtt_s or 0.0)
+                    if self.heartbeat.has_crossed:  # then neither end has a timer for the next PING
+                        self.rearm()
             case ErrorMessage(_, text, model) if model:
                 self.exchange.receive_refusal(model, text)
             case Bye(code, text) | ErrorMessage(code, text):

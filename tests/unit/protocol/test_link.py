@@ -339,6 +339,23 @@ def test_a_ping_on_an_idle_link_measures_the_round_trip():
     assert line.links[0].exchange.sessions["default"].flight.stall_s == progress.STALL_S + 1.0
 
 
+def test_a_link_does_not_fall_silent_after_two_pings_have_crossed():
+    line = a_second_later()
+    for end in line.links:
+        end.tick(at(6.0))
+    pings = [sent(line, end, at(6.0)) for end in (0, 1)]
+    for end in (0, 1):
+        receive(line, end, *pings[1 - end], now=at(6.1))
+    pongs = [sent(line, end, at(6.1)) for end in (0, 1)]
+    rung = []
+    for end in (0, 1):
+        assert line.links[end].next_timer(at(6.1)) == 6.1 + link.SILENCE_S
+        line.links[end].rearm = lambda end=end: rung.append(end)
+        receive(line, end, *pongs[1 - end], now=at(6.2))
+    assert rung
+    assert line.links[rung[0]].next_timer(at(6.2)) < 6.1 + link.SILENCE_S
+
+
 def test_a_changed_limit_of_the_skew_applies_to_links_that_are_up():
     line = a_second_later()
     one, two = line.nodes
