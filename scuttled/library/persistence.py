@@ -18,7 +18,7 @@ import json
 import os
 import secrets
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
@@ -51,6 +51,7 @@ class _LastRun(NamedTuple):
     places: str  # identifies the directory and its files: see storage.directory
     last: int  # the highest timestamp that the author has issued
     digests: Mapping[str, str]  # of the model files, by the name of the model
+    private: Sequence[str] = ()  # the models that were never shared
 
 
 class StateDirectory:
@@ -82,6 +83,8 @@ class StateDirectory:
                     self._digests[model_path.stem] = file_digest(file, "sha256").hexdigest()
             identity = self._directory.read_identity()
             self.renewed = "" if identity is None else self._why_renewed(last_run)
+            # Only after a clean end is it known that a model was never shared.
+            self._private = set(last_run.private if last_run and not self.renewed else ())
             self.author = self._choose_author(author, identity, last_run)
             self._write_identity()
             self._directory.mark()  # before anything is written
@@ -142,6 +145,7 @@ class StateDirectory:
             file = self.path / f"{name}{SUFFIX}"
             if file.exists():
                 load(model, file, future=True)
+                model.is_private = name in self._private
                 self._fold_earlier_lives(model)
             self._models[name] = model
             if self.ahead_ms:
@@ -192,7 +196,9 @@ class StateDirectory:
         """Write all open models to disk. Each file is replaced as a whole."""
         self._check_open()
         for name, model in self._models.items():
+            is_private = model.is_private
             data = dump(model)
+            model.is_private = is_private  # no other replica reads this file
             replace_file(self.path / f"{name}{SUFFIX}", data)
             self._digests[name] = sha256(data).hexdigest()
 
@@ -217,7 +223,9 @@ class StateDirectory:
             last = self.author.hlc.last
             self.author.begin_life(random_life(secrets.randbits))
             self._directory.unmark()
-            last_run = _LastRun(self._directory.places(), last, self._digests)
+            private = self._private - self._models.keys()
+            private |= {name for name, model in self._models.items() if model.is_private}
+            last_run = _LastRun(self._directory.places(), last, self._digests, sorted(private))
             text = json.dumps({"v": 1, **last_run._asdict()}, sort_keys=True)
             replace_file(self.path / ENDED, f"{crc32(text.encode()):08x} {text}\n".encode())
         finally:
@@ -238,7 +246,8 @@ class StateDirectory:
             return None
         try:
             fields: dict[str, Any] = json.loads(text)
-            last_run = _LastRun(fields["places"], fields["last"], fields["digests"])
+            known = (fields["places"], fields["last"], fields["digests"])
+            last_run = _LastRun(*known, [str(name) for name in fields.get("private", ())])
         except (ValueError, KeyError, TypeError):
             return None
         is_valid = type(last_run.last) is int and 0 <= last_run.last <= TIMESTAMP_MAX

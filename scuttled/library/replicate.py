@@ -225,6 +225,9 @@ class _StreamLink:
         models = self._models.values()
         for model in models:
             model.observed.check_guards()  # raises if another thread replicates the model
+            if model.is_private and isinstance(model, Slots):
+                model.shed_deletions(alone=True)  # they must not remove the keys of others
+            model.is_private = False
         self.link.wake = self._wakeup.ring
         self.link.rearm = self._timer.rearm
         changed = self.link.exchange.model_changed

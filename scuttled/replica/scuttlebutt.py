@@ -119,6 +119,9 @@ class Scuttlebutt(SourceLimits, ABC):
         self.joins = 0
         # False while a daemon knows that it was never linked. Only `_members` records that.
         self.was_linked = True
+        # True until updates may have left this object, or have come in. A program's deletions until
+        # then concern only its own writes: see library/replicate.
+        self.is_private = True
         # Peers are asked to save updates below this log position at once: see `hurry`.
         self.urgent_to = 0
         # `_compact` runs when the log holds this many entries.
@@ -251,6 +254,7 @@ class Scuttlebutt(SourceLimits, ABC):
         """
         if self.observers is not None:
             self.observers.check_guards()
+        self.is_private = False
         start = self.log.end
         future: dict[Source, Stamp] = {}
         refused = 0
@@ -367,6 +371,7 @@ class Scuttlebutt(SourceLimits, ABC):
         UsageError if there is no such event.
         """
         self.observed.add(event, callback)
+        self.is_private &= event != "update"
         return callback
 
     def off(self, event: str, callback: Callback) -> None:
@@ -392,6 +397,7 @@ class Scuttlebutt(SourceLimits, ABC):
     def clone(self) -> Self:
         """Return a second model with the same author. Each shows what is written to the other."""
         clone = type(self)(self.name, self.author)
+        self.is_private = clone.is_private = False
         self.observed.join(clone.observed)
         return clone
 
@@ -442,6 +448,7 @@ class Scuttlebutt(SourceLimits, ABC):
         whole.log.storage.replace(self.log.storage)
         whole.observers = self.observers
         whole.was_linked = self.was_linked
+        whole.is_private = self.is_private
         whole.joins = self.joins + 1
         if self.log.removed is not None:
             kept = {(record, source) for _, record, source in whole.log.entries()}

@@ -249,6 +249,7 @@ class Slots(Scuttlebutt):
 
     def history(self, clock: Clock) -> Iterable[Update]:
         """Return all updates held that `clock` does not cover, in rank order."""
+        self.is_private = False
         missing = self.log.missing(clock)
         updates = (Update.of(record, source) for _, record, source in missing)
         return sorted(updates, key=itemgetter(1, 2))
@@ -429,8 +430,8 @@ class Slots(Scuttlebutt):
     def shed_deletions(self, *, alone: bool) -> bool:
         """Forget all deletions and the drop at once, so that they remove nothing on other nodes.
 
-        Only for a node that knows no other daemon. For `alone` see `collect`. Returns
-        whether there were any.
+        Only for a private model, or a node that knows no other daemon. For `alone` see
+        `collect`. Returns whether there were any.
         """
         slots = [] if self.keeps_deleted else list(self._tombstones)
         if self._void is not None:
@@ -465,6 +466,7 @@ class Slots(Scuttlebutt):
 
     def apply_update(self, update: Update) -> bool:
         """Apply one update to slots and log. Returns False if it is outranked."""
+        self.is_private = False
         before = self.log.end
         self._accept(update.source, [update.record])
         return self.log.end > before

@@ -32,7 +32,7 @@ EXCEPTIONS = {
     "apart": "If machines were apart for longer than `forget_after`, or one was forgotten, had not "
     "joined yet or is a program without a link, a write from that time can outlive a later "
     "deletion or TTL of its key that never saw it.",
-    "newcomer": "What a daemon deletes before its first link affects only its own writes.",
+    "newcomer": "What a machine deletes before its first link affects only its own writes.",
     "clock": "A write made with a wrong clock can win, lose or expire as if it had been made at "
     "the time on that clock, or when the clock was corrected.",
     "lead": "While a clock is ahead, writes of all machines can count as later by that much, up to "

@@ -494,6 +494,7 @@ class Operator:
         self.ledger.note(f"{visitor} writes, links with {hub}, and ends")
         self._split(visitor)
         try:
+            visitor.never_linked = True
             await self._work([visitor], 4)
             async with trio.open_nursery() as nursery:
                 for program, stream in zip(

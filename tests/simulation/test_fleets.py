@@ -33,6 +33,10 @@ KEPT = {
     "restored events were skipped": (106, ""),
     "a restored event ran twice": (307, ""),
     "two npm peers emitted at the same time": (147, ""),
+    "a program that was never linked deleted a key of another member": (77, ""),
+    "a lease that a clock had hidden stayed hidden": (25, "leap deleting ttl"),
+    "an event of an npm peer ran again after an import": (38, ""),
+    "an npm peer missed an imported event": (244, ""),
 }
 
 

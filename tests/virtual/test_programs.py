@@ -1,6 +1,11 @@
 """Programs with the library and a daemon: they share what both have, and neither complains."""
 
-from scuttled import Log, Map, StateDirectory, replicate
+import shutil
+
+import pytest
+import trio
+
+from scuttled import Log, Map, StateDirectory, replicate, save
 
 
 def test_a_program_that_comes_and_goes_is_one_node_and_no_warning(fleet, daemon, tmp_path):
@@ -22,3 +27,34 @@ def test_a_program_that_comes_and_goes_is_one_node_and_no_warning(fleet, daemon,
     assert len(daemon.text("-m", "visits", "get").split(",")) == 5
     assert len({source.partition(".")[0] for source in daemon.clock()}) == 2
     assert "warning" not in daemon.log()
+
+
+@pytest.mark.parametrize("how", ["in one run", "restarted", "copied", "saved", "cloned"])
+def test_deletions_count_once_a_program_has_shared_its_model(fleet, daemon, tmp_path, how):
+    daemon.cli("set", "deleted", "the cluster's")
+    daemon.cli("set", "dropped", "the cluster's")
+
+    async def try_out_and_link():
+        await trio.sleep(1)
+        directory = StateDirectory(tmp_path / "program")
+        model = directory.open(Map, "default")
+        model["dropped"] = 1
+        model.drop(model.now_ms())
+        model["deleted"] = model["brought"] = 1
+        del model["deleted"]
+        if how == "saved":
+            save(model, tmp_path / "file")
+        elif how == "cloned":
+            model.clone().dispose()
+        if how != "in one run":
+            directory.close()
+            if how == "copied":
+                shutil.copytree(tmp_path / "program", tmp_path / "copy")
+            directory = StateDirectory(tmp_path / ("copy" if how == "copied" else "program"))
+        with directory:
+            stream = await fleet.network.connect("program", daemon.address)
+            await replicate(directory.open(Map, "default"), stream, tail=False)
+
+    fleet.time.do(try_out_and_link)
+    kept = ["deleted", "dropped"] if how in ("in one run", "restarted") else []
+    assert daemon.text("ls").splitlines() == ["brought", *kept]
