@@ -70,7 +70,7 @@ def test_thousands_of_keys_and_concurrent_writes_converge_in_a_ring(fleet, npm):
     one("many", "theirs", 3000)
     for number in range(60):
         (one, two)[number % 2]("set", f"same{number % 5}", number)
-    daemon.cli("set", "same0", "ours")
+    daemon.cli("set", "same0", "ours", "--timeout", "1m")  # it is taking in 3,000 keys
     for peer in (one, two):
         peer.becomes(6005, "size")
     until(lambda: one("state") == two("state") == values(daemon), "all three to agree")
