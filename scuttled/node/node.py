@@ -242,6 +242,11 @@ class Node(Host[Link]):
             sentences.append("a model that was dropped there loses its older keys here")
         return sentences
 
+    def note_npm_peer(self) -> None:
+        """Treat an npm peer as a first link: it needs the deletions from now on."""
+        if self.alone:
+            self._shed_deletions()
+
     def _shed_deletions(self) -> None:
         """Forget all deletions and drops. No session begins until that is on disk."""
         for model in self._slot_models():

@@ -75,6 +75,7 @@ class NpmConversation:
 
     def __init__(self, bridge: Bridge, now: Instant) -> None:
         self.bridge = bridge
+        bridge.node.note_npm_peer()
         # The id in the peer's header; "" before it has arrived.
         self.peer = ""
         self.received_at: Instant | None = None  # when data last arrived

@@ -433,7 +433,7 @@ class Slots(Scuttlebutt):
         Only for a private model, or a node that knows no other daemon. For `alone` see
         `collect`. Returns whether there were any.
         """
-        slots = [] if self.keeps_deleted else list(self._tombstones)
+        slots = [] if self.keeps_deleted and not alone else list(self._tombstones)
         if self._void is not None:
             slots.append(CLEAR)
         entries = (self.log.entry(self._slots[slot]) for slot in slots)

@@ -222,7 +222,10 @@ class Operator:
             return  # a drop that peers refuse as too far ahead has to be repeated
         self.ledger.note(f"the map is dropped on {daemon}")
         writes = [self.ledger.asked(Write(daemon.name, "drop", key)) for key in KEYS]
-        await daemon.ask("model_drop", model=MAP)
+        if error := (await daemon.request("model_drop", model=MAP)).get("error"):
+            if "was dropped before" in error["message"]:
+                return
+            raise Violation(f"{daemon} refused a drop: {error['message']}")
         for write in writes:
             self.ledger.told(write, never_linked=daemon.never_linked)
 
@@ -343,7 +346,9 @@ class Operator:
                 is_whole = True
             if is_whole:
                 views = {member.name: await member.read() for member in self.members}
-                faults = list(self.ledger.judge(views, compares=self.settings.compares))
+                has_programs = any(isinstance(guest, Program) for guest in self.guests)
+                compares = self.settings.compares and not has_programs  # these are not compared
+                faults = list(self.ledger.judge(views, compares=compares))
                 if self._wrong_clock is not None and not faults:
                     await trio.sleep(1.0)  # a daemon looks at its clock once a second
                     faults = [

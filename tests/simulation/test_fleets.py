@@ -37,6 +37,9 @@ KEPT = {
     "a lease that a clock had hidden stayed hidden": (25, "leap deleting ttl"),
     "an event of an npm peer ran again after an import": (38, ""),
     "an npm peer missed an imported event": (244, ""),
+    "a newcomer with an npm bridge kept its deletions": (2522, ""),
+    "a write outlived a deletion on all members but a program": (2512, ""),
+    "the operator dropped a model twice": (2555, ""),
 }
 
 
