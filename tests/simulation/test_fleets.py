@@ -43,6 +43,21 @@ KEPT = {
 }
 
 
+# Runs that still fail. Move one to KEPT when it is mended.
+OPEN = {
+    "an npm peer keeps an older value after a wrong clock": 517,
+    "a lease is missing on all nodes after a leap of a clock": 2872,
+    "a listener misses a kept event after a leap of a clock": 2958,
+}
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=AssertionError)
+@pytest.mark.parametrize("fault", OPEN)
+def test_an_open_fault(fault):
+    assert not run(OPEN[fault]).violation
+
+
 @pytest.mark.parametrize("fault", KEPT)
 def test_an_earlier_fault_stays_mended(fault):
     outcome = run(*KEPT[fault])
