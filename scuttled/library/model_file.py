@@ -136,7 +136,7 @@ def load(
             message = f"can't merge the saved model: {error.message}: load it into an empty one"
             raise DataError(message) from None
     old_end = model.log.end
-    # What the model covers and does not hold was deleted, perhaps so long ago that it is forgotten.
+    # A covered update that the model does not hold was deleted. Its tombstone may be gone.
     known = model.clock if len(model.floor) else Clock()
     runs = [(update.source, [update.record]) for update in scratch.history(known)]
     model.floor.merge(scratch.floor.items())

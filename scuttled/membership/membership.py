@@ -199,7 +199,7 @@ class Membership:
         self.slept_ms = 0
         # The trusted time for the next start, or 0 if timestamps show it: see node/expiry.
         self.trusted_ms = 0
-        # What the next start needs to undo a move of leases' ends, or (): see node/expiry.
+        # The data with which the next start undoes a move of leases' ends, or (): see node/expiry.
         self.moved: tuple[int, ...] = ()
         # How far the wall clock has jumped since the rows were read. This time is subtracted from
         # the time for which a member has been down.

@@ -281,7 +281,7 @@ class Expiry:
                 if shift_ms > 0 and model.has_expired(lease.slot):
                     if lease.expires_ms <= trusted_ms < PLAUSIBLE_MS:
                         continue  # It ended in an earlier run, and each run starts in 1970.
-                with suppress(Refused):  # The clock of the model has no room for a source.
+                with suppress(Refused):  # The clock of the model has too many sources.
                     model.adopt(lease.ending(end_ms), lease.timestamp, self._above(lease, wall_ms))
             if model.log.end > old_end:
                 self._changed(model)
@@ -291,6 +291,6 @@ class Expiry:
         seed = b"%s %d" % (self._members.settings.incarnation, wall_ms)
         draw = int.from_bytes(blake2b(lease.source + seed, digest_size=8).digest())
         life = life_of(lease.source)
-        # A short way up leaves room for further corrections.
+        # A small increase allows further corrections.
         life += 1 + draw % ((LIFE_MAX - life) // 16 + 1)
         return make_source(self._author.node_id, min(life, LIFE_MAX - 1))

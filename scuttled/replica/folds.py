@@ -8,7 +8,7 @@ list of sources with their last times. A version vector that has the fold's name
 time in the list, covers the whole list and needs none of its entries. A list may contain the names
 of earlier folds.
 
-This only abbreviates. What a vector covers stays exact, and no update changes, so nodes need not
+This only abbreviates. A vector's coverage stays exact, and no update changes, so nodes need not
 agree on a fold, and a source that writes again gets an entry again. A name spreads by commits like
 any other entry. A node that does not know its list merely covers less than it could.
 

@@ -3,8 +3,8 @@
 Each life of a node, each npm id and each program that ever wrote is a source in the clock, until it
 is folded (see `folds`). Two clocks, the model's own and its floor, must fit into one frame. Every
 place that adds a source therefore checks the number first. Programs and bridged clients, which add
-most sources, have lower limits than daemons: a daemon that needs a new life (I5) must find room for
-it in a crowded model.
+most sources, have lower limits than daemons: a daemon that needs a new life (I5) must be able to
+add it to a model with many sources.
 """
 
 from collections.abc import Mapping
@@ -32,7 +32,7 @@ def check_sources(count: int, model: str) -> None:
 
 
 def check_folded(count: int, model: str) -> None:
-    """Raise TooManySources if folds with `count` sources leave no room for another."""
+    """Raise TooManySources if folds with `count` sources are at the limit."""
     if count >= FOLDED_MAX:
         message = f"too many inactive sources in model '{model}' (at most {FOLDED_MAX})"
         raise TooManySources(model, message)

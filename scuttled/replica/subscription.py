@@ -40,7 +40,7 @@ class Follower:
         self._held: dict[Source, list[_Entry]] = {}
         # The clock on disk and its revision when the first of each source was last examined.
         self._scanned = (model.durable_clock, -1)
-        # What decides whether an expiry is disputed, at the same moment.
+        # The agreed time and the end of the log at that moment. They decide disputed expiries.
         self._expiry = (model.agreed_ms, model.log.end)
         # Time and name of the folds that this clock covers and `given` lacks, the latest first.
         self._folds_due: list[tuple[int, Source]] = []

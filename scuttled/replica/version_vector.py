@@ -17,7 +17,7 @@ from scuttled.replica.update import Source, Stamp, stamp
 
 
 class Clock:
-    """{source: timestamp in ticks}. What it covers only grows."""
+    """{source: timestamp in ticks}. Its coverage only grows."""
 
     __slots__ = ("_known", "_risen", "_times", "folded", "folded_at", "folds", "revision")
 

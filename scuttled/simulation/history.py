@@ -240,7 +240,7 @@ class Witness:
         self.history.claim(self.node.author.source, self.name)
         for name, model in self.node.models.items():
             for position, record, source in model.log.entries(self._positions.get(name, 0)):
-                # A lease whose end is moved gets a life of its own: see node/expiry.
+                # A lease whose end is moved gets a separate life: see node/expiry.
                 if source in self.sources or self.history.is_new_life(source, self.node):
                     self.sources.add(source)
                     self.history.claim(source, self.name)

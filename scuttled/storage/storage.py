@@ -229,7 +229,7 @@ class Storage:
 
         A node with a key passes its `node_id`, and takes over a state from before it had one. On a
         full disk the identity is saved with the first write. Raises ConfigError if the node `signs`
-        and the state contains updates of its own without a signature.
+        and the state contains unsigned updates of this node.
         """
         self._transaction = Transaction(1 << 62 | randbits(62))
         known = self.identity(node_id)
