@@ -141,7 +141,6 @@ class Requests:
         """
         fields, operation = request.fields, request.operation
         context = Context(self.node, self.daemon, now)
-        self.node.check_resumed(now)
         if operation is None:
             raise UsageError(
                 f"unknown operation {fields.get('op')!r:.60}",

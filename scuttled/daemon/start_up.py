@@ -205,7 +205,7 @@ class Parts:
             log_level=reload.log_level,
             set_log_level=reload.set_log_level,
         )
-        control = Control(node, interface, environment.now, backpressure, environment.turn)
+        control = Control(node, interface, self._clients_now, backpressure, environment.turn)
         control.restrict(map(uid_of, config.read_only))
         self.control = control
         reload.register(self._prepare_settings)
@@ -366,6 +366,11 @@ class Parts:
         now = self._environment.now()
         self.node.check_clock(now, self._environment.steady_s())
         return now
+
+    def _clients_now(self) -> Instant:
+        """Return the current time. No client is served with a step that the node has not seen."""
+        now = self._environment.now()
+        return self._check_clock() if self.node.needs_clock_check(now) else now
 
     async def _keep_maintaining(self) -> None:
         """Run the node's own periodic work: its row in `_members`, queries to members, old

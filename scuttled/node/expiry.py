@@ -84,8 +84,6 @@ class Expiry:
         self._steps: list[tuple[int, int]] = []
         # The imports of leases: the last timestamp before each, and its own last one.
         self._imports: dict[int, int] = {}
-        # The wall clock and the last timestamp at the previous call of `follow_clock`.
-        self._previous = (0, 0)
 
     @property
     def _skew_ms(self) -> int:
@@ -120,8 +118,6 @@ class Expiry:
 
     def follow_clock(self, wall_ms: int, step_ms: int, *, is_linked: bool) -> None:
         """Adjust to the wall clock, which was set by `step_ms` since the previous call."""
-        last = self._author.hlc.last
-        (previous_ms, previous_last), self._previous = self._previous, (wall_ms, last)
         if is_linked:
             self.note_link()
         if step_ms < 0:  # What was over by the old time is ended, even if it was not hidden yet.
@@ -134,10 +130,7 @@ class Expiry:
         self._set_doubt(self.doubt_ms + step_ms, wall_ms)
         if abs(step_ms) > self._skew_ms:
             self._has_witness, self.is_suspect = False, True
-            # Writes between the step and this call have used the new time, if it is later.
-            earliest_new = (previous_ms + step_ms) * TICKS_PER_MS
-            if previous_last < earliest_new:
-                last = min(last, earliest_new - 1)
+            last = self._author.hlc.last
             if len(self._steps) == STEPS_MAX:  # Give up on the leases that were set until now.
                 self._steps.clear()
                 self._sent = last

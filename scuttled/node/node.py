@@ -161,7 +161,7 @@ class Node(Host[Link]):
         self._pruned_ms = 0
         # Steady clock minus monotonic clock at the last check. It grows while the machine sleeps.
         self._asleep_s = inf
-        # Wall clock minus monotonic clock, at the last call of `check_resumed`.
+        # Wall clock minus monotonic clock, at the last call of `check_clock`.
         self._offset_ms = inf
 
     def begin(self, saved: Iterable[SavedModel], wall_ms: int) -> None:
@@ -455,12 +455,21 @@ class Node(Host[Link]):
     def holds_back(self) -> bool:
         return self.time.ahead_ms > 0 or self._is_shedding
 
+    def needs_clock_check(self, now: Instant) -> bool:
+        """Return True if the wall clock was set, or the machine slept, since `check_clock`."""
+        return abs(now.wall_ms - now.mono_s * 1000 - self._offset_ms) >= JUMP_MS
+
     def check_clock(self, now: Instant, steady_s: float) -> None:
         """Check whether the wall clock was set, and adjust to it.
 
-        Call this often, and before expired keys are removed.
+        Call this often, and before a client writes or reads if `needs_clock_check`. Otherwise it is
+        not known which clock the end of a lease was computed with.
         """
-        self.check_resumed(now)
+        offset_ms = now.wall_ms - now.mono_s * 1000
+        if offset_ms - self._offset_ms >= JUMP_MS:
+            # The machine may have gone back to a snapshot with its memory. Nothing else shows that.
+            self._begin_life(now.wall_ms)
+        self._offset_ms = offset_ms
         asleep_s = steady_s - now.mono_s  # the monotonic clock stops while a machine sleeps
         if asleep_s - self._asleep_s >= SLEPT_S:
             self.members.slept_ms = now.wall_ms
@@ -468,9 +477,10 @@ class Node(Host[Link]):
         jump_ms = self.time.detect_jump(now, steady_s)
         self.members.note_clock_jump(jump_ms)
         self.expiry.follow_clock(now.wall_ms, jump_ms, is_linked=bool(self.links))
-        if not jump_ms:
-            return
-        self._announce(now.wall_ms)  # with the trusted time, before anything is hidden
+        if jump_ms:
+            self.time.measure(self.author.hlc.last // TICKS_PER_MS, now.wall_ms)
+            self._announce(now.wall_ms)  # with the trusted time, before anything is hidden
+            self.expire(now.wall_ms)
 
     def _has_own_clock(self, link: Link) -> bool:
         """Return False for a peer on this machine if there are others: its clock proves nothing."""
@@ -483,17 +493,6 @@ class Node(Host[Link]):
             self.time.note_clock(peer.node_id, peer.name, peer.wall_ms - now.wall_ms, now.mono_s)
 
     # --- new lives: this node goes on under another source ---
-
-    def check_resumed(self, now: Instant) -> None:
-        """Begin a new life if the wall clock has jumped forward. Call this before each write.
-
-        The machine may have been set back to a snapshot with its memory, and nothing else shows it.
-        """
-        offset_ms = now.wall_ms - now.mono_s * 1000
-        has_jumped = offset_ms - self._offset_ms >= JUMP_MS
-        self._offset_ms = offset_ms
-        if has_jumped:
-            self._begin_life(now.wall_ms)
 
     def _begin_life(self, wall_ms: int) -> None:
         """Continue as a new source, since the present one may have written more than is here."""

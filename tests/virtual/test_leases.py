@@ -84,6 +84,16 @@ def test_a_lease_lasts_as_long_as_asked_once_the_clock_is_set(fleet, error_s, is
     assert left_ms == pytest.approx((2 * HOUR - 63) * 1000, abs=15_000)
 
 
+@pytest.mark.parametrize("error_s", [-YEAR, YEAR])
+def test_a_lease_that_is_set_right_after_a_step_keeps_its_end(fleet, daemon, error_s):
+    set_clock(fleet, daemon, error_s)
+    daemon.clock_ahead_s = 0
+    daemon.cli("set", "k", "v", "--ttl", "2h")
+    fleet.time.sleep(3)
+    left_ms = daemon.json("get", "k")[0]["expires_ms"] - daemon.node.wall_ms
+    assert left_ms == pytest.approx(2 * HOUR * 1000, abs=15_000)
+
+
 def test_a_lease_whose_end_was_moved_loses_to_a_later_write(fleet):
     a = started(fleet, "a", -HOUR)
     a.cli("set", "k", "earlier", "--ttl", "1d")
