@@ -58,10 +58,9 @@ HEADER_DELAY_S = 0.25
 # Seconds within which the peer must send its header.
 HEADER_TIMEOUT_S = 10.0
 # If updates were left out because this node was full, the conversation ends once there is space, so
-# that the peer sends them again. It lasts at least FULL_MIN_S seconds, and checks for space every
-# CAPACITY_POLL_S.
+# that the peer sends them again. It lasts at least FULL_MIN_S seconds.
 FULL_MIN_S = 10.0
-CAPACITY_POLL_S = 1.0
+POLL_S = 1.0  # between checks for space, or for the end of `_holds_back`
 DRAW_BYTES = 64 << 10
 # Updates examined in one draw.
 SCAN_ENTRIES_MAX = 1000
@@ -297,15 +296,20 @@ class NpmConversation:
         if not self._sent_header:
             return self._started_s + HEADER_DELAY_S
         if self._was_full:
-            return max(self._started_s + FULL_MIN_S, self._checked_s + CAPACITY_POLL_S)
-        return None
+            return max(self._started_s + FULL_MIN_S, self._checked_s + POLL_S)
+        return self._checked_s + POLL_S if self.bridge.node.time.ahead_ms else None
+
+    def _holds_back(self, now: Instant) -> bool:
+        """Return True while updates wait to be restamped: at npm they would beat later ones."""
+        node = self.bridge.node
+        return node.time.ahead_ms > 0 and node.members.count(now.wall_ms) > 1
 
     def wants_to_send(self, now: Instant) -> bool:
         """Return True while `draw` may have something to send. Cheap."""
         self._checked_s = now.mono_s
         if not self._sent_header:
             return bool(self.peer) or now.mono_s >= self._started_s + HEADER_DELAY_S
-        if not self.peer:
+        if not self.peer or self._holds_back(now):
             return False
         if not self._sent_sync or self._reconnect_reason(now):
             return True
@@ -332,7 +336,7 @@ class NpmConversation:
         if not self._sent_header:
             self._sent_header = True
             out = self._header()
-        if not self.peer:
+        if not self.peer or self._holds_back(now):
             return out
         if reason := self._reconnect_reason(now):
             raise RemoteProtocolError(f"{reason}: reconnect to send the updates that were left out")

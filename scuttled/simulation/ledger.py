@@ -39,6 +39,8 @@ EXCEPTIONS = {
     "`max_clock_skew`.",
     "npm": "npm peers keep keys that have expired or whose model was dropped. They can miss or "
     "repeat an imported event, and their own events can run again after an import.",
+    "npm ahead": "npm peers accept any time, so one that receives a write made with a clock that "
+    "is ahead keeps it until that time.",
 }
 TIE_S = 2.0
 UNSAVED_S = 2.0
@@ -336,11 +338,18 @@ class Ledger:
     ) -> Iterator[str]:
         writes = self._by_key[key]
         is_kept_by_npm = any(w.ttl_s < inf or w.verb == "drop" for w in writes)  # exception "npm"
+        ahead = {  # exception "npm ahead"
+            write.value
+            for write in writes
+            if any(clock.error_s > self._skew_s for clock in self._wrong_clocks(write))
+        }
         shown = _group(
             {
                 member: view.keys.get(key)
                 for member, view in views.items()
-                if not (is_kept_by_npm and member in self.npm_peers)
+                if not (
+                    member in self.npm_peers and (is_kept_by_npm or view.keys.get(key) in ahead)
+                )
             }
         )
         required = [write for write in writes if write in safe]

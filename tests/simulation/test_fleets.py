@@ -40,22 +40,10 @@ KEPT = {
     "a newcomer with an npm bridge kept its deletions": (2522, ""),
     "a write outlived a deletion on all members but a program": (2512, ""),
     "the operator dropped a model twice": (2555, ""),
+    "an npm peer got an update that waited to be restamped": (517, ""),
+    "a lease was set before the daemon had noticed a step of its clock": (2872, ""),
+    "an event was hidden before the daemon had noticed a step of its clock": (2958, ""),
 }
-
-
-# Runs that still fail. Move one to KEPT when it is mended.
-OPEN = {
-    "an npm peer keeps an older value after a wrong clock": 517,
-    "a lease is missing on all nodes after a leap of a clock": 2872,
-    "a listener misses a kept event after a leap of a clock": 2958,
-}
-
-
-@pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=AssertionError)
-@pytest.mark.parametrize("fault", OPEN)
-def test_an_open_fault(fault):
-    assert not run(OPEN[fault]).violation
 
 
 @pytest.mark.parametrize("fault", KEPT)

@@ -56,6 +56,18 @@ def test_an_event_whose_end_is_moved_is_not_sent_to_npm_again():
     assert updates(talk) == []
 
 
+@pytest.mark.parametrize("is_member", [True, False])
+def test_npm_gets_updates_from_the_future_only_if_they_will_not_be_restamped(is_member):
+    one, two = Machine(1), Machine(2)
+    if is_member:
+        linked(one.node, two.node).hang_up()
+    one.set_clock(WALL + HOUR)
+    one.node.models["default"].set("k", "v")
+    one.node.accepted(one.node.models["default"])
+    one.set_clock(WALL)
+    assert len(updates(peer(one.node, "Q"))) == (0 if is_member else 1)
+
+
 def test_a_lease_that_a_peer_may_have_is_not_written_again():
     one, two = Machine(1), Machine(2)
     one.events.emit("deploy")

@@ -135,7 +135,7 @@ def test_a_full_node_takes_deletions_and_later_asks_for_the_rest():
     said(talk)
     due_s = talk.due_s()
     assert not talk.wants_to_send(at(due_s)), "it is full"
-    assert talk.due_s() == due_s + session.CAPACITY_POLL_S
+    assert talk.due_s() == due_s + session.POLL_S
     node.capacity.max_bytes = 1_000_000
     assert talk.wants_to_send(at(due_s))
     message = "updates again: reconnect to send the updates that were left out"

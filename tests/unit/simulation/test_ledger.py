@@ -347,6 +347,16 @@ def test_an_import_may_remove_only_events_that_it_lacks(fleet, kept, is_right):
     assert fleet.accepts(None, events=kept) == is_right
 
 
+@pytest.mark.parametrize(("error_s", "is_allowed"), [(3600, True), (3, False), (-3600, False)])
+def test_an_npm_peer_may_keep_only_a_value_from_the_future(fleet, error_s, is_allowed):
+    fleet.npm_peers.add("b")
+    fleet.clock_set("a", error_s)
+    fleet.do("a", "set", "one")
+    fleet.clock_set("a", 0)
+    fleet.do("a", "set", "two")
+    assert fleet.accepts("two", "one") == is_allowed
+
+
 @pytest.mark.parametrize("ttl_s", [5, inf])
 def test_an_npm_peer_may_keep_only_keys_with_a_ttl(fleet, ttl_s):
     fleet.npm_peers.add("b")
