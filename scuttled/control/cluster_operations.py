@@ -7,7 +7,7 @@ from typing import Annotated, Any, TypeVar
 from unicodedata import normalize
 
 from scuttled.client.protocol import JOIN_MS_MAX
-from scuttled.control.conditions import Condition, Synced, key_is, peers_up
+from scuttled.control.conditions import Condition, Synced, has_caught_up, key_is, peers_up
 from scuttled.control.member_rows import Survey, member_rows
 from scuttled.control.operation import (
     DAEMON,
@@ -276,6 +276,7 @@ def wait(
     *,
     peers: int = 0,
     synced: bool = False,
+    caught_up: bool = False,
     key: str = "",
     model: str = DEFAULT_MODEL,
     value: Any = None,
@@ -288,8 +289,8 @@ def wait(
         value = value.encode("utf-8", "surrogateescape")
     if not isinstance(value, bytes | None):
         raise UsageError(f"invalid value {value!r:.60}: expected text or bytes")
-    if not (peers or synced or key):
-        raise UsageError("wait needs peers, synced or key")
+    if not (peers or synced or caught_up or key):
+        raise UsageError("wait needs peers, synced, caught_up or key")
     if key:
         key_slot(key)  # raises an error if it is not valid
     conditions: list[Condition] = []
@@ -297,6 +298,8 @@ def wait(
         conditions.append(partial(peers_up, node, daemon, peers))
     if synced:
         conditions.append(Synced(node, daemon))
+    if caught_up:
+        conditions.append(partial(has_caught_up, node))
     if key:
         conditions.append(partial(key_is, node, model, key, value))
     deadline_s = now.mono_s + wait_ms / 1000 if wait_ms else math.inf

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Iterator
 from math import inf
 from typing import Any
 
-from scuttled.control.member_rows import Survey
+from scuttled.control.member_rows import Survey, has_successor, headcount
 from scuttled.control.operation import (
     ALL,
     MAJORITY,
@@ -22,12 +22,13 @@ from scuttled.control.operation import (
 from scuttled.errors import Refused, TimedOut
 from scuttled.membership.membership import Member
 from scuttled.models.map import Map
+from scuttled.node.catch_up import NOT_CAUGHT_UP
 from scuttled.node.node import Node
 from scuttled.node.timekeeping import CLOCK_HINT
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import Times
 from scuttled.replica.scuttlebutt import Scuttlebutt
-from scuttled.replica.update import Instant
+from scuttled.replica.update import Instant, NodeId
 from scuttled.replica.version_vector import Clock
 from scuttled.units import counted, format_duration, format_names
 
@@ -51,8 +52,20 @@ def peers_up(node: Node, daemon: DaemonInterface, wanted: int, now: Instant) -> 
         yield f"{message}: {others}" if others else message
 
 
+def has_caught_up(node: Node, now: Instant) -> Iterator[str]:
+    """The node has caught up with its cluster since it started."""
+    if missing := node.catch_up.check(now):
+        yield f"{NOT_CAUGHT_UP}: {missing}"
+
+
 def key_is(node: Node, name: str, key: str, wanted: bytes | None, now: Instant) -> Iterator[str]:
-    """A key exists, with the value `wanted` unless that is None."""
+    """A key exists, with the value `wanted` unless that is None.
+
+    A node that has just started may have an outdated value. One that can't catch up soon answers
+    with what it has, as it does for any read.
+    """
+    if node.catch_up.check(now) and node.catch_up.is_expected_soon(now):
+        yield from has_caught_up(node, now)
     model = node.models.get(name)
     slot = model.find(key, now.wall_ms) if isinstance(model, Map) else None
     if model is None:
@@ -69,8 +82,9 @@ def key_is(node: Node, name: str, key: str, wanted: bytes | None, now: Instant) 
 class Synced:
     """All updates that this node has now are on disk on every node that is up.
 
-    Every configured peer is linked, and each link has all updates of both its ends on disk. Members
-    that are up but not linked confirm that they have everything.
+    This node has caught up, every configured peer is linked, and each link with a daemon has all
+    updates of both its ends on disk. Members that are up but not linked confirm that they have
+    everything, and this node has what they report.
     """
 
     def __init__(self, node: Node, daemon: DaemonInterface) -> None:
@@ -85,6 +99,7 @@ class Synced:
         self._target_clocks = {model.name: list(model.clock.items()) for model in models}
         self._survey = Survey(self.node)
         self._queried_s = -inf
+        self._first_clocks: dict[tuple[NodeId, str], Times] = {}
         for model in models:
             self.node.replicate_now(model)
 
@@ -94,11 +109,14 @@ class Synced:
             self._retarget()
         if reason := self.node.time.future:
             yield reason
-        yield from _peers_not_up(self.daemon, now)
+        yield from list(_peers_not_up(self.daemon, now)) or has_caught_up(self.node, now)
         for model in self.node.user_models():
             if not model.is_saved:
                 yield f"model {model.name} is not yet on disk here"
-        for link in self.node.links.values():
+        daemons = [link for link in self.node.links.values() if not link.is_program]
+        if not daemons and (silent := headcount(self.node, now.wall_ms).silent):
+            yield f"no other machine is linked, and {format_names(silent)} may have more"
+        for link in daemons:
             yield from _missing_on_link(link)
         yield from self._missing_on_unlinked(now)
 
@@ -110,10 +128,12 @@ class Synced:
         messages = [f"{_unlinked_name(members[node_id])} has not answered" for node_id in silent]
         for node_id, answer in self._survey.inquiry.answers.items():
             if node_id in members and node_id not in self.node.links:
-                behind = [m for m, times in answer.clocks.items() if self._lacks(m, times)]
-                if behind:
-                    name = _unlinked_name(members[node_id])
+                name = _unlinked_name(members[node_id])
+                clocks = answer.clocks.items()
+                if behind := [model for model, times in clocks if self._lacks(model, times)]:
                     messages.append(f"{name} lacks updates of {behind[0]}")
+                elif ahead := [m for m, times in clocks if self._is_ahead(node_id, m, times)]:
+                    messages.append(f"{name} has updates of {ahead[0]} that this node lacks")
         if messages and not silent and now.mono_s >= self._queried_s + REQUERY_S:
             self._queried_s = now.mono_s
             self._survey = Survey(self.node)
@@ -123,6 +143,11 @@ class Synced:
         """True if the clock `times` of a member does not cover what this node has of `model`."""
         target = self._target_clocks.get(model, [])
         return times is None or not Clock(times, self.node.models[model].folds).covers_all(target)
+
+    def _is_ahead(self, node_id: NodeId, model: str, times: Times | None) -> bool:
+        """True if this node lacks what a member reported first. Its later writes do not count."""
+        first = self._first_clocks.setdefault((node_id, model), times or {})
+        return not self.node.models[model].clock.covers_all(first.items())
 
 
 def _unlinked_name(member: Member) -> str:
@@ -134,6 +159,8 @@ def _missing_on_link(link: Link) -> Iterator[str]:
     since they change all the time."""
     assert link.peer is not None
     peer = link.peer.name
+    if link.exchange.lacks_models:
+        yield f"{peer} has models that this node does not know yet"
     for name, reason in link.exchange.stopped.items():
         yield f"model {name} is not synchronized with {peer}: {reason}"
     for session in link.exchange.sessions.values():
@@ -151,10 +178,10 @@ def _missing_on_link(link: Link) -> Iterator[str]:
 def _peers_not_up(daemon: DaemonInterface, now: Instant) -> Iterator[str]:
     """Yield a message for each peer that is not linked.
 
-    A peer that is full is skipped: it receives everything through others.
+    A peer that is full is skipped: it receives everything through others. So are npm peers.
     """
     for peer in daemon.peers(now):
-        if peer["state"] not in ("up", "self", "full"):
+        if peer["state"] not in ("up", "self", "full") and "npm" not in peer:
             state = STATE_TEXTS.get(peer["state"], peer["state"])
             why = f" ({peer['reason']})" if peer["reason"] else ""
             yield f"{peer['name'] or peer['address']} is {state}{why}"
@@ -166,21 +193,40 @@ def _peers_not_up(daemon: DaemonInterface, now: Instant) -> Iterator[str]:
 # (membership/queries).
 
 
+def _counting_members(node: Node, level: int | str, wall_ms: int) -> list[Member]:
+    """Return the other members whose confirmation counts at a level.
+
+    Those without a disk count for `all`, and otherwise only if no member has one.
+    """
+    others = [
+        member
+        for member in node.members.others(wall_ms)
+        if not (
+            member.memory and node.members.is_down(member.node_id) and has_successor(node, member)
+        )
+    ]
+    with_disk = [member for member in others if not member.memory]
+    return with_disk if level != ALL and (with_disk or node.durability.stored) else others
+
+
 class WriteConcern:
     """Counts the other members that have one write on disk."""
 
-    def __init__(self, node: Node, model: Scuttlebutt, level: int | str) -> None:
+    def __init__(self, node: Node, model: Scuttlebutt, level: int | str, *, is_new: bool) -> None:
+        """Unless the write `is_new`, it has changed nothing: an earlier one has to be confirmed."""
         self.node = node
         self.model = model
         self.level = level
-        self._retarget()
+        self._retarget(own_only=is_new)
 
-    def _retarget(self) -> None:
+    def _retarget(self, *, own_only: bool = False) -> None:
         """Wait for everything that the model contains now."""
         self.log = self.model.log
         self.position = self.log.end
         self.source = self.model.author.source
-        self.inquiry = self.node.acknowledgements.want(self.model)
+        clock = self.model.clock
+        times = {self.source: clock[self.source]} if own_only else dict(clock.items())
+        self.inquiry = self.node.acknowledgements.want(self.model.name, times)
         self.node.replicate_now(self.model)
 
     def count(self, wall_ms: int) -> int:
@@ -188,7 +234,7 @@ class WriteConcern:
         if self.log is not self.model.log or self.source != self.model.author.source:
             # After a RESET, or in another life of this node, the write is at another position.
             self._retarget()
-        return sum(self._has_confirmed(member) for member in self.node.members.others(wall_ms))
+        return sum(map(self._has_confirmed, _counting_members(self.node, self.level, wall_ms)))
 
     def _has_confirmed(self, member: Member) -> bool:
         link = self.node.links.get(member.node_id)
@@ -199,27 +245,39 @@ class WriteConcern:
 
     def needed(self, wall_ms: int) -> int:
         """Return the number of other members that have to confirm the write."""
-        members = self.node.members.count(wall_ms)
-        if self.level == ALL:
-            return members - 1
-        return members // 2 if self.level == MAJORITY else int(self.level)
+        others = _counting_members(self.node, self.level, wall_ms)
+        if self.level != MAJORITY:
+            return len(others) if self.level == ALL else int(self.level)
+        is_counted = self.node.durability.stored or all(member.memory for member in others)
+        return (len(others) + is_counted) // 2 + (not is_counted)
 
-    def is_met(self, wall_ms: int) -> bool:
+    def _unknown_members(self, now: Instant) -> str:
+        """Return why it is not known how many members are needed, or ""."""
+        return "" if isinstance(self.level, int) else next(has_caught_up(self.node, now), "")
+
+    def is_met(self, now: Instant) -> bool:
         """True if enough members have confirmed the write. Never true while peers reject the
         updates of this node; it does not know all members then."""
-        return not self.node.holds_back and self.count(wall_ms) >= self.needed(wall_ms)
+        if self.node.holds_back or self._unknown_members(now):
+            return False
+        return self.count(now.wall_ms) >= self.needed(now.wall_ms)
 
-    def timeout_error(self, wall_ms: int) -> TimedOut:
+    def timeout_error(self, now: Instant) -> TimedOut:
         """Return the error for a write that was not confirmed in time. It names the members that
         are missing."""
-        others = list(self.node.members.others(wall_ms))
+        wall_ms = now.wall_ms
+        others = _counting_members(self.node, self.level, wall_ms)
         missing = [self._describe_missing(m, wall_ms) for m in others if not self._has_confirmed(m)]
-        names = format_names(missing) or "the others"
         trouble = self.node.time.trouble
+        if not (missing or trouble) and (reason := next(has_caught_up(self.node, now), "")):
+            message = f"saved here, but not confirmed before the timeout: {reason}"
+            return TimedOut(message, hint="scuttled peers")
+        names = format_names(missing) or "the others"
         outlook = f"can't receive it yet: {trouble}" if trouble else "will receive it later"
         return TimedOut(
-            f"saved here and on {len(others) - len(missing)} of {len(others)} other members "
-            f"(wanted {self.needed(wall_ms)}) before the timeout; {names} {outlook}",
+            f"saved here and on {len(others) - len(missing)} of {len(others)} other members"
+            f"{_with_disk(self.node, others, wall_ms)} (wanted {self.needed(wall_ms)}) before the "
+            f"timeout; {names} {outlook}",
             hint=CLOCK_HINT if trouble else "",
         )
 
@@ -238,6 +296,11 @@ class WriteConcern:
         return f"{member.name or member.node_id.hex()} ({reason})"
 
 
+def _with_disk(node: Node, others: list[Member], wall_ms: int) -> str:
+    """Return the words to add to "other members" if `others` lacks those without a disk."""
+    return " with a disk" if len(others) < len(_counting_members(node, ALL, wall_ms)) else ""
+
+
 def write_and_wait(
     operation: ControlOperation,
     context: Context,
@@ -250,12 +313,13 @@ def write_and_wait(
     Raises Refused, before anything is written, if the cluster has fewer members.
     """
     node, _, now = context
-    others = node.members.count(now.wall_ms) - 1
-    if isinstance(level, int) and level > others and not node.holds_back:
-        are = "is" if others == 1 else "are"
+    others = _counting_members(node, level, now.wall_ms)
+    knows_members = not (node.holds_back or (node.catch_up.check(now) and node.catch_up.is_blank))
+    if isinstance(level, int) and level > len(others) and knows_members:
+        are = "is" if len(others) == 1 else "are"
         raise Refused(
             f"not written: wait needs {counted(level, 'other member')}, but there {are} "
-            f"{counted(others, 'other member')}",
+            f"{counted(len(others), 'other member')}{_with_disk(node, others, now.wall_ms)}",
             hint="scuttled members",
         )
     last_timestamp = node.author.hlc.last
@@ -263,15 +327,16 @@ def write_and_wait(
     if isinstance(answer, Generator):
         answer = yield from answer
     assert isinstance(answer, Answer)
-    if answer.until is None or node.author.hlc.last == last_timestamp:  # nothing was written
+    if answer.until is None:  # there is nothing to confirm
         return answer
-    concern = WriteConcern(node, answer.until[0], level)
+    is_new = node.author.hlc.last != last_timestamp
+    concern = WriteConcern(node, answer.until[0], level, is_new=is_new)
     deadline_s = now.mono_s + wait_ms / 1000
-    while not (is_saved(answer.until) and concern.is_met(now.wall_ms)):
+    while not (is_saved(answer.until) and concern.is_met(now)):
         if node.durability.is_stuck and not is_saved(answer.until):
             raise not_on_disk(node.durability.failure)
         if now.mono_s >= deadline_s:
-            raise concern.timeout_error(now.wall_ms)
+            raise concern.timeout_error(now)
         now = yield deadline_s
     members = node.members.count(now.wall_ms)
     return Answer({**answer.ok, "held": concern.count(now.wall_ms), "members": members})

@@ -45,7 +45,15 @@ from scuttled.models.map import TTL_MS_MAX, Map, key_slot
 from scuttled.models.payload import check_value
 from scuttled.models.registry import MODELS, dump_value
 from scuttled.node.node import DEFAULT_MODEL, Node
-from scuttled.replica.change import CLEAR, OWN, SLOT_BYTES_MAX, Slot, make_change, parse, slot_of
+from scuttled.replica.change import (
+    CLEAR,
+    OWN,
+    SLOT_BYTES_MAX,
+    Slot,
+    make_change,
+    parse,
+    slot_of,
+)
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import TICKS_PER_MS, Instant, source_text, timestamp_of
 
@@ -221,7 +229,9 @@ def del_(
         return _delete_many(context, target, keys)
     count = target.discard_all(keys, context.now.wall_ms)
     node.accepted(target)
-    return Answer({"count": count}, (target, target.log.end))
+    # An earlier deletion may not be on disk yet. Without keys, any earlier write is meant.
+    has_deletion = not keys or any(map(target.entry, (CLEAR, *map(key_slot, keys))))
+    return Answer({"count": count}, (target, target.log.end) if has_deletion else None)
 
 
 def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:

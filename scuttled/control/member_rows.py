@@ -115,7 +115,7 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
         state = "" if member is None else state_of(node, member, wall_ms)
         if member is None or state in ("up", "forgotten") or (state == "seen" and node.links):
             continue
-        if member.memory and _has_successor(node, member):
+        if member.memory and has_successor(node, member):
             known -= 1
             continue
         name = member.name or node_id.hex()
@@ -137,7 +137,7 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
     return Headcount(known, up, silent, message)
 
 
-def _has_successor(node: Node, member: Member) -> bool:
+def has_successor(node: Node, member: Member) -> bool:
     """True if a node without disk was killed and started again: it then has another id."""
     members = node.members
     return any(

@@ -170,7 +170,9 @@ def call(
         protocol.encode({"result": result})
     except (ValueError, TypeError, OverflowError) as error:
         raise DataError(f"the result can't be sent: {error}") from None
-    until = (target, target.log.end) if target.log.end != old_end else None
+    # A write that changes nothing may repeat one that is not on disk yet.
+    is_write = target.log.end != old_end or (method is not None and method.writes)
+    until = (target, target.log.end) if is_write else None
     return Answer({"result": result}, until)
 
 

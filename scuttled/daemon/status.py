@@ -20,11 +20,12 @@ from scuttled.control.server import Control
 from scuttled.environment import Environment
 from scuttled.gossip.dialer import INVITATION_HINT, REFUSAL_HINTS
 from scuttled.gossip.gossip import SKEW_MS, Gossip
-from scuttled.gossip.targets import FULL, PEERS_MAX, Peer, Target
+from scuttled.gossip.targets import FULL, PEERS_MAX, SAVED, Peer, Target
 from scuttled.membership.addresses import is_dialable, is_remote, seen_hosts
 from scuttled.membership.membership import Member
 from scuttled.membership.notices import Problem
 from scuttled.node.capacity import DISK_FULL, DISK_SPACE_HINT, MEMORY_HINT
+from scuttled.node.catch_up import NOT_CAUGHT_UP
 from scuttled.node.clock_repair import TakenBack
 from scuttled.node.node import Node
 from scuttled.node.timekeeping import CLOCK_HINT
@@ -119,6 +120,19 @@ class Diagnosis:
             reason = "; ".join(filter(None, (reason, f"{target.text}: {lookup_error}")))
         return ("down" if peer.state == "up" else peer.state), reason
 
+    def unreached(self) -> list[str]:
+        """Return a message for each peer that may know more of the cluster than this node.
+
+        A node that was linked before knows the members, so it needs no saved peer to find them.
+        """
+        messages = [
+            f"{peer.label} {STATE_TEXTS.get(self.state_of(target, peer)[0], 'is not linked')}"
+            for target in self.targets
+            if target.origin != SAVED or self.node.alone or self.node.catch_up.is_blank
+            for peer in self.missing_peers(target)
+        ]
+        return [*messages, *filter(None, [self.gossip.dialer.rejection])]
+
     # --- problems ---
 
     def problems(self, now: Instant) -> Iterator[Problem]:
@@ -129,7 +143,11 @@ class Diagnosis:
             yield Problem("clock", message, CLOCK_HINT)
         if message := node.time.future:
             yield Problem("ahead", message, CLOCK_HINT)
-        yield from self._isolation_problems(now)
+        missing = node.catch_up.check(now)
+        if isolation := list(self._isolation_problems(now)):
+            yield from isolation
+        elif missing and not self._may_be_behind(now):
+            yield Problem("catch-up", f"{NOT_CAUGHT_UP}: {missing}", "scuttled peers")
         waiting = waiting_deletions(node, now.wall_ms)
         if waiting["oldest_ms"] >= DELETIONS_BLOCKED_MS and waiting["held_up_by"]:
             names = ", ".join(waiting["held_up_by"])
@@ -152,6 +170,14 @@ class Diagnosis:
         if count.silent:
             about = " ".join(count.silent)
             yield Problem("silent", count.summary, _down_hint(count.silent), about=about)
+
+    def _may_be_behind(self, now: Instant) -> bool:
+        """Return True if the node has just begun to catch up, or all others were shut down."""
+        node = self.node
+        if any(not link.is_program for link in node.links.values()):
+            return node.catch_up.is_expected_soon(now)
+        others = [member.node_id for member in node.members.others(now.wall_ms)]
+        return bool(others) and node.members.stopped.keys() >= set(others)
 
     def _machine_problems(self, now: Instant) -> Iterator[Problem]:
         """Yield the problems with disk, memory, open files and certificates."""
@@ -183,7 +209,7 @@ class Diagnosis:
         """Yield a problem if no linked node takes updates, although other nodes exist or are
         configured."""
         node = self.node
-        links = node.links.values()
+        links = [link for link in node.links.values() if not link.is_program]
         if any(link.up and link.sends for link in links):
             return
         excluded = {*node.links, *node.members.stopped}
@@ -352,6 +378,7 @@ class Status:
         self.backpressure = backpressure
         self.npm_peers = npm_peers or NpmPeers()
         self._diagnosis = Diagnosis(gossip, listen, started_at.mono_s)
+        self.node.catch_up.unreached = self._diagnosis.unreached
         listens = self.node.addresses.listen or (listen,)
         self._listen_problems = listening_problems(config, gossip.environment, listens)
         self._samples: list[tuple[float, Counts]] = []
@@ -396,6 +423,8 @@ class Status:
         count = headcount(self.node, self.gossip.now().wall_ms)
         if count.up < count.known:
             line = f"{count.summary}; {line}"
+        if self.node.catch_up.missing:
+            line += "; not caught up"
         if self._reload_error:
             line += f"; reload failed: {self._reload_error}"
         elif self._needs_restart:
@@ -466,6 +495,8 @@ class Status:
             "held": {"bytes": node.capacity.used(), "most": node.capacity.max_bytes},
             "rss_bytes": _rss_bytes(),
             "descriptors": {"used": descriptors_used, "most": descriptor_limit},
+            "caught_up": not node.catch_up.missing,
+            "catch_up": {"missing": node.catch_up.missing, "blank": node.catch_up.is_blank},
             "healthy": not problems,
             "problems": [problem.words for problem in problems],
             "diagnoses": [problem._asdict() for problem in problems],

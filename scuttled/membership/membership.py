@@ -7,7 +7,7 @@ those it is not linked with. A few rows are shared by all nodes:
                    "others": further addresses; "memory": true without a disk; "stopped": true
                    while it is shut down on purpose; "slept": when its machine last woke up (ms);
                    "trusted": its trusted time (ms), while its wall clock is in doubt;
-                   "folds": true if its release knows folds
+                   "folds": true if its release knows folds; "blank": see `Blank`
     down           | node id 8 bytes | since 8 | found 8 | ...    by the last failure detection
                    (ms; since 0: up again)
     cut/<model>    | roster 8 bytes | members 4 | source 12 | timestamp 8 | ...       see cleanup
@@ -27,6 +27,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import StrEnum
 from hashlib import blake2b
 from struct import Struct
 from typing import Any, NamedTuple, Self
@@ -136,6 +137,13 @@ class NodeSettings(NamedTuple):
     compares: bool = True  # it checks itself; a simulation turns that off, to hide no fault
 
 
+class Blank(StrEnum):
+    """The state of a node that knows nothing of its cluster yet: see node/catch_up."""
+
+    SEEKING = "seeking"  # one of the peers that it dials is not linked
+    WAITING = "waiting"  # all of them are
+
+
 @dataclass(slots=True)
 class Member:
     """A member, according to its row."""
@@ -147,6 +155,7 @@ class Member:
     life: int = 0
     memory: bool = False  # it has no disk: when it ends, its state and its id are gone
     knows_folds: bool = False  # False for earlier releases
+    blank: Blank | None = None
     slept_ms: int = 0  # when its machine last woke up; 0 if it was never suspended
     trusted_ms: int = 0  # see `Membership.trusted_ms`
     moved: tuple[int, ...] = ()  # see `Membership.moved`
@@ -195,6 +204,8 @@ class Membership:
         self.forgot_me = False
         # True while this node is being shut down.
         self.is_stopping = False
+        # The state of this node until it knows its cluster.
+        self.blank: Blank | None = None
         # When this machine last woke up, in ms, or 0 if it was never suspended.
         self.slept_ms = 0
         # The trusted time for the next start, or 0 if timestamps show it: see node/expiry.
@@ -293,6 +304,7 @@ class Membership:
         member.addresses = tuple(dict.fromkeys(filter(None, texts)))
         member.memory = fields.get("memory") is True
         member.knows_folds = fields.get("folds") is True
+        member.blank = next((blank for blank in Blank if blank == fields.get("blank")), None)
         slept_ms = fields.get("slept")
         member.slept_ms = slept_ms if type(slept_ms) is int else 0
         trusted_ms = fields.get("trusted")
@@ -443,6 +455,7 @@ class Membership:
             "moved": self.moved if self.stored else (),
             "life": self.author.life,
             "folds": True,
+            "blank": self.blank,
         }
         required = ("name", "address", "version", "life")
         written = {name: value for name, value in fields.items() if value or name in required}

@@ -225,14 +225,13 @@ class Acknowledgements:
         self._round = 0  # the round that collects new inquiries, and is not sent yet
         self._sent_s = -inf  # when the last round was sent
 
-    def want(self, model: Scuttlebutt) -> Inquiry:
-        """Return an inquiry that members answer once they have what this node wrote to `model`."""
-        key = (self._round, model.name)
+    def want(self, model: str, times: Times) -> Inquiry:
+        """Return an inquiry that members answer once their clock of `model` covers `times`."""
+        key = (self._round, model)
         inquiry = self._inquiries.get(key)
         if inquiry is None:
-            inquiry = self._inquiries[key] = Inquiry(self._queries)
-        source = model.author.source
-        inquiry.cut = {model.name: {source: model.clock[source]}}
+            inquiry = self._inquiries[key] = Inquiry(self._queries, cut={model: {}})
+        inquiry.cut[model] |= times
         return inquiry
 
     def advance(self, now: Instant) -> None:

@@ -25,6 +25,7 @@ from scuttled.membership.queries import Acknowledgements, Queries
 from scuttled.models.map import Map
 from scuttled.models.registry import MODELS, make_model
 from scuttled.node.capacity import Capacity
+from scuttled.node.catch_up import CatchUp
 from scuttled.node.clock_repair import ReplacedStates, take_back
 from scuttled.node.consistency import ConsistencyCheck
 from scuttled.node.durability import Durability
@@ -32,7 +33,7 @@ from scuttled.node.expiry import Expiry
 from scuttled.node.self_check import BACKGROUND, SelfCheck
 from scuttled.node.timekeeping import JUMP_MS, Timekeeping
 from scuttled.protocol.flow_control import RATES, FlowControl
-from scuttled.protocol.handshake import DONE, Refusal, replacement_reason, replaces_link
+from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_link
 from scuttled.protocol.host import Gate, Host
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import (
@@ -125,6 +126,7 @@ class Node(Host[Link]):
         self.queries = Queries(author, self.models, self.links, settings.incarnation, self.waiters)
         self.acknowledgements = Acknowledgements(self.queries, self.members, self.links)
         self.failure_detector = FailureDetector(self.queries, self.members, self.links)
+        self.catch_up = CatchUp(self.members, self.links)
         self.cleanup = Cleanup(self.queries, self.members)
         self.verifier = ConsistencyCheck(self.models, self.links, self.waiters)
         self.self_check = SelfCheck(self.verifier, self.notices)
@@ -425,11 +427,20 @@ class Node(Host[Link]):
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
             self.capacity.is_stale = True
         self.failure_detector.maintain(now)
+        self._check_catch_up(now)
         self.self_check.maintain(now, self.max_skew_ms, compares=self.settings.compares)
         for model in self.cleanup.maintain(self.models.values(), links, now, alone=self.alone):
             self.accepted(model, urgent=False)
         if self.queries.is_waiting:
             self.waiters.wake()  # callers may have to repeat their queries
+
+    def _check_catch_up(self, now: Instant) -> None:
+        was_missing = self.catch_up.missing
+        if self.catch_up.check(now) or was_missing:
+            self.waiters.wake()
+        me = self.members.known.get(self.author.node_id)
+        if me is not None and me.blank is not self.members.blank:
+            self._announce(now.wall_ms)
 
     def maintain_in_s(self) -> float:
         """Return the seconds until `maintain` is due, unless it is woken earlier."""
@@ -437,6 +448,7 @@ class Node(Host[Link]):
             self.queries.is_waiting
             or self.failure_detector.is_in_progress
             or self.cleanup.is_in_progress
+            or (self.catch_up.missing and self.links)
         )
         return CHECK_SOON_S if is_soon else CHECK_S
 
@@ -588,7 +600,7 @@ class Node(Host[Link]):
         return Hello(
             *PROTOCOL, settings.cluster, node_id, settings.incarnation, settings.name,
             self.addresses.best, __version__, now.wall_ms, features, settings.began_ms,
-            port=self.addresses.port,
+            port=self.addresses.port, models=sum(len(m.clock) > 0 for m in self.user_models()),
         )  # fmt: skip
 
     def on_connected(self, link: Link, now: Instant) -> None:
@@ -612,13 +624,16 @@ class Node(Host[Link]):
         if self._has_own_clock(link):  # its HELLO has confirmed our time
             self.expiry.move_ends(now.wall_ms)
         self.expiry.note_link()
-        if self.alone or (self._is_newcomer and DONE not in peer.features):  # only programs have it
+        if self.alone or (self._is_newcomer and not link.is_program):
             self._shed_deletions()
+        self._check_catch_up(now)  # the peer has to know whether this node is blank
         self.links[peer.node_id] = link
         self.members.names.setdefault(peer.node_id, peer.name)
         # If it was shut down, its new row may never arrive.
         self.members.stopped.pop(peer.node_id, None)
         self.failure_detector.on_connected(peer.node_id, now.wall_ms)
+        if self.catch_up.missing:
+            self.maintenance.wake()
         self.waiters.wake()
 
     def other_links(self, link: Link) -> list[Link]:

@@ -262,7 +262,7 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
         (
             _number, _number, _label, _node_id, _bytes8, _label, _label, _label, _number,
             _list(_label, FEATURES_MAX, tuple), _number, _meta, _address, _address,
-            _lenient(_integer(PORT_MAX), 0),
+            _lenient(_integer(PORT_MAX), 0), _lenient(_number, 0),
         ),
     ),
     CLOCK: (
@@ -291,7 +291,7 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
 _TYPES = {factory: kind for kind, (factory, _) in _MESSAGES.items()}
 _READERS = {kind: _fields(factory, *readers) for kind, (factory, readers) in _MESSAGES.items()}
 # How many fields at the end are left out if all of them are empty. Older releases do not know them.
-_OPTIONAL_FIELDS: dict[type, int] = {ClockMessage: 4, Ping: 1, Pong: 1}
+_OPTIONAL_FIELDS: dict[type, int] = {Hello: 1, ClockMessage: 4, Ping: 1, Pong: 1}
 
 _pack = msgpack.Packer(autoreset=True).pack
 

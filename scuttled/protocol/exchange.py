@@ -44,7 +44,7 @@ from typing import Any
 
 from scuttled.errors import RemoteProtocolError, TooManySources
 from scuttled.protocol import codec
-from scuttled.protocol.handshake import Refusal
+from scuttled.protocol.handshake import DONE, Refusal
 from scuttled.protocol.host import Host
 from scuttled.protocol.messages import (
     JOINS,
@@ -114,6 +114,11 @@ class LinkState:
         self.wake: Callable[[], None] = lambda: None
         self.rearm: Callable[[], None] = lambda: None
 
+    @property
+    def is_program(self) -> bool:
+        """True if the peer is a program of the library, not a daemon."""
+        return self.supports(DONE)
+
     def supports(self, feature: str) -> bool:
         """Return whether the peer supports a feature."""
         return self.peer is not None and feature in self.peer.features
@@ -167,6 +172,21 @@ class Exchange:
     def synced(self) -> bool:
         """True if each end has on disk everything that the other one has reported."""
         return self.link.up and all(session.synced for session in self.sessions.values())
+
+    @property
+    def lacks_models(self) -> bool:
+        """True if the peer has models that it has not announced yet: it may hold their CLOCKs."""
+        announced = sum(
+            not session.model.is_system and bool(session.their_clock and session.their_clock.times)
+            for session in self.sessions.values()
+        )
+        return self.link.peer is None or announced + len(self.stopped) < self.link.peer.models
+
+    @property
+    def has_received_all(self) -> bool:
+        """True if the peer has sent all that it had of each model, except for what was refused."""
+        sessions = self.sessions.values()
+        return not self.lacks_models and all(s.complete or s.refused for s in sessions)
 
     @property
     def lag(self) -> int:

@@ -62,6 +62,9 @@ class Code(IntEnum):
     FULL = 20  # the node has enough links without this one; for peers that know it
 
 
+REDIAL_S = 35.0  # a daemon dials a peer that is down again within this time
+
+
 class Hello(NamedTuple):
     """The first frame each way.
 
@@ -83,6 +86,7 @@ class Hello(NamedTuple):
     seen: str = ""  # address of the receiver, as the sender sees it on this stream
     dialled: str = ""  # resolved address that the sender dialled; "" if it was dialled
     port: int = 0  # port on which the sender listens; 0: none, or unknown
+    models: int = 0  # how many models of users have updates at the sender; 0 also if unknown
 
 
 class Join(NamedTuple):

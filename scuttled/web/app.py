@@ -349,10 +349,13 @@ async def healthz(request: Request, client: Client) -> Answer:
 
 
 async def readyz(request: Request, client: Client) -> Answer:
-    """Answer whether the daemon accepts writes. All data is loaded before HTTP is served."""
-    failing = (await client.request("status"))["storage"]["failing"]
-    if failing:
+    """Answer whether the daemon accepts writes, and has caught up with its cluster."""
+    status = await client.request("status")
+    if failing := status["storage"]["failing"]:
         return text_answer(f"not ready: writes to disk fail: {failing}\n", 503)
+    if not status["caught_up"]:
+        # Anyone may ask for this path, so it does not name peers.
+        return text_answer("not ready: not caught up with the cluster: scuttled status\n", 503)
     return text_answer("ready\n")
 
 

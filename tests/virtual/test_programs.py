@@ -1,11 +1,13 @@
 """Programs with the library and a daemon: they share what both have, and neither complains."""
 
 import shutil
+from contextlib import suppress
 
 import pytest
 import trio
 
 from scuttled import Log, Map, StateDirectory, replicate, save
+from scuttled.errors import ScuttledError
 
 
 def test_a_program_that_comes_and_goes_is_one_node_and_no_warning(fleet, daemon, tmp_path):
@@ -58,3 +60,20 @@ def test_deletions_count_once_a_program_has_shared_its_model(fleet, daemon, tmp_
     fleet.time.do(try_out_and_link)
     kept = ["deleted", "dropped"] if how in ("in one run", "restarted") else []
     assert daemon.text("ls").splitlines() == ["brought", *kept]
+
+
+def test_a_linked_program_blocks_no_wait_and_confirms_none(fleet):
+    a, b = fleet.chain("a", "b")
+
+    async def stay_linked():
+        with suppress(ScuttledError):
+            await replicate(Map("default"), await fleet.network.connect("program", a.address))
+
+    b.kill9()
+    a.restart()
+    fleet.time.begin(stay_linked)
+    a.wait("--peers", "1")
+    assert "has not caught up" in a.fails(75, "wait", "--synced", "--timeout", "2s")
+    b.start()
+    a.cli("-m", "other", "set", "k", "v", "--wait", "all", "--timeout", "5s")
+    a.wait("--peers", "2", "--synced")

@@ -82,3 +82,19 @@ def test_a_daemon_that_returns_without_data_does_not_empty_the_file(fleet, home)
         becomes(home / "out", "a 2\n")
         tail.end(signal.SIGTERM)
         assert tail.said().count("out written") == 2
+
+
+def test_a_file_that_was_removed_is_written_again(daemon, home):
+    daemon.cli("set", "svc/web/a", "1")
+    with render(daemon, home) as tail:
+        becomes(home / "out", "a 1\n")
+        (home / "out").unlink()
+        becomes(home / "out", "a 1\n")
+        assert "was removed" in tail.said()
+
+
+def test_render_notices_an_empty_model_that_is_created_later(daemon, home):
+    with render(daemon, home, '{{ keys(model="later") }}') as tail:
+        until(lambda: "later" in tail.said(), "the complaint")
+        daemon.cli("model", "create", "later")
+        becomes(home / "out", "[]")

@@ -19,7 +19,7 @@ _OTHER = ""  # all codes that are not listed
 _CAUSES = (
     *("config", "extras", "state", "key", "disk", "clock", "ahead", "skew", "certificate"),
     *("descriptors", "memory", "size", "listen", "daemon", "control", "versions", "dns", "peer"),
-    *(_OTHER, "alone"),  # a node is alone because of almost any other problem
+    *(_OTHER, "catch-up", "alone"),  # almost any other problem can cause the last two
 )
 
 

@@ -7,8 +7,8 @@ once more, to include the changes that the watch has missed.
 Changes are debounced: a burst of them causes one run, after a limited delay.
 
 A daemon that has just started may have no data yet, or outdated data. A file made from that could
-leave a service without any servers. So after each connection the daemon has some time to sync with
-its peers. Then the watch continues at its cursor.
+leave a service without any servers. So after each connection `CatchUpGuard` decides when the file
+may be written. The watch continues at its cursor.
 """
 
 import math
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from scuttled.backoff import Backoff
 from scuttled.cli import output
+from scuttled.cli.catch_up_guard import RETRY_S, CatchUpGuard
 from scuttled.cli.declaration import argument, command, option, seconds
 from scuttled.cli.files import open_to_read
 from scuttled.cli.following import DeferredSignals, Outage
@@ -43,8 +44,7 @@ from scuttled.errors import (
 if TYPE_CHECKING:
     from scuttled.cli.state_template import Reads, StateTemplate
 
-SYNC_WAIT_S = 10.0  # time for a daemon to sync with its peers before a file is made from its data
-POLL_S = 1.0  # interval of checks whether the template's files have changed
+POLL_S = 1.0  # interval of checks whether the template's files have changed, or DEST is gone
 _ID_MAX = 2**32 - 2  # of users and groups; to chown(2), the next number is -1
 PATTERNS_MAX = 100  # limit of one watch (docs/control.md); with more, the whole model is watched
 
@@ -110,9 +110,10 @@ def render(
     contains {}, such as 'haproxy -c -f {}', tests the new file before it replaces the old one. A
     check without it, such as 'nginx -t', is run afterwards.
 
-    If the daemon restarts, `render` waits for it. With --once it exits with 65 if the template, the
-    state or the new file is invalid, and with 73 if DEST cannot be written. Requires the extra
-    `render`.
+    If the daemon restarts, `render` waits for it, and keeps DEST until it has caught up. With
+    --once it exits with 65 if the template, the state or the new file is invalid, with 73 if DEST
+    cannot be written, and with 75 if the daemon knows nothing of its cluster after 10 s. Requires
+    the extra `render`.
 
     Examples:
         echo 'server {{ get("svc/web", "10.0.0.1:80") }};' > web.j2
@@ -138,6 +139,7 @@ def render(
     if once:
         with signals.installed(), settings.connect() as client:
             with signals.interruptible():
+                CatchUpGuard(settings, file.path).wait(client)
                 data = source.render(client)
             _report(file, "written" if file.put(data) else "unchanged")
         return
@@ -243,6 +245,7 @@ class RenderLoop:
         self._debounce = debounce
         self._signals = file.signals
         self._settings = file.settings
+        self._guard = CatchUpGuard(file.settings, file.path)
         self._reads: Reads = {}  # all that the template has read so far
         self._watched: tuple[str, list[str]] | None = None  # the model and patterns of `_watch`
         self._watch = KeyWatch([], "", False, "")  # keeps its position when the daemon restarts
@@ -251,6 +254,7 @@ class RenderLoop:
         self._rejected: bytes | None = None
         self._retry_at = 0.0
         self._backoff = Backoff(10.0, 600.0)
+        self._is_written = False  # the file was there after the last attempt to write it
         self._last_error = ""  # the last error of the template, which is reported only once
 
     def run(self) -> None:
@@ -269,19 +273,17 @@ class RenderLoop:
         with self._signals.interruptible():
             client.hello()
             absence.end()
-            # Wait until this node is in sync with a peer, if it has any.
-            peers = 1 if client.request("status")["members"] > 1 else 0
-            fields = {"peers": peers, "synced": True, "wait_ms": int(SYNC_WAIT_S * 1000)}
-            try:
-                client.request("wait", wait_s=2 * SYNC_WAIT_S, **fields)
-            except TimedOut as error:
-                message = f"continuing with the state of this node: {error.message}"
-                self._settings.say(f"scuttled: {message}")
+            self._guard.begin(client)
         if self._watched:
             self._begin_watch(client)
         while True:
             part = self._stream.part(waits=False) if self._stream else None
-            if part is not None and self._watch.take(part):
+            if part is not None and (changes := self._watch.take(part)):
+                self._guard.note(changes)
+                self._debounce.changed(time.monotonic())
+            if self._is_written and not os.path.exists(self._file.path):
+                self._is_written = False
+                self._settings.say(f"scuttled: {self._file.path} was removed: writing it again")
                 self._debounce.changed(time.monotonic())
             if self._template.has_changed():
                 self._rejected = None  # the template may be correct now
@@ -297,6 +299,12 @@ class RenderLoop:
 
         Raises Unavailable and TimedOut. Rendering is then still due.
         """
+        with self._signals.interruptible():
+            is_held = self._guard.holds(client)
+        if is_held and self._watched:
+            self._debounce.rendered()
+            self._debounce.schedule(time.monotonic() + RETRY_S)
+            return
         data = b""
         template_error: ScuttledError | None = None
         try:
@@ -312,7 +320,10 @@ class RenderLoop:
         elif template_error is not None:
             if template_error.message != self._last_error:
                 _report(self._file, template_error)
+                self._backoff.reset()
             self._last_error = template_error.message
+            # No watch reports that an empty model was created, for example.
+            self._debounce.schedule(time.monotonic() + self._backoff.next_s())
         elif data == self._rejected and time.monotonic() < self._retry_at:
             self._debounce.schedule(self._retry_at)
         else:
@@ -320,6 +331,7 @@ class RenderLoop:
             try:
                 _report(self._file, "written" if self._file.put(data) else "unchanged")
                 self._rejected = None
+                self._is_written = True
             except (CantCreate, DataError, StorageError) as error:
                 _report(self._file, error)
                 if data != self._rejected:

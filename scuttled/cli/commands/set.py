@@ -214,6 +214,8 @@ def del_(
 
         # Only the last request waits for other members: once they have it, they have all others.
         *leading, last = in_parts(targets)
+        if leading and wait is not None:
+            leading, last = [*leading, last], []  # it waits even if its own keys do not exist
         requests = (("del", {"model": model, "keys": keys}) for keys in leading)
         count = 0
         try:

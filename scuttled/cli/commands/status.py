@@ -99,6 +99,8 @@ def detail_rows(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     counts = f"models {len(status['models'])}  keys {status['keys']:,}"
     sizes = f"size {format_bytes(status['bytes'])}  memory {format_bytes(status['rss_bytes'])}"
     yield "state", f"{counts}  {sizes}"
+    if not status.get("caught_up", True):
+        yield "behind", f"not caught up since the start: {status['catch_up']['missing']}"
 
     # How many deleted and expired keys are remembered, and for which members.
     deleted = status["deleted"]

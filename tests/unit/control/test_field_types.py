@@ -116,7 +116,9 @@ FIELD_TYPES = {  # by the name of the field, or by operation and field
     **dict.fromkeys("if_rev mode peer node level client invitation".split(), TEXTS),
     **dict.fromkeys("wait_ms hold_ms ttl_ms keep_ms depth peers last".split(), NUMBERS),
     **dict.fromkeys("exact if_absent values deleted dry_run snapshot durable".split(), FLAGS),
-    **dict.fromkeys("cursor_first save merge synced repair replace compare".split(), FLAGS),
+    **dict.fromkeys(
+        "cursor_first save merge synced caught_up repair replace compare".split(), FLAGS
+    ),
     **dict.fromkeys("keys pairs patterns names args addresses updates delete".split(), ARRAY),
     "changes": ARRAY,
     "uses": {"one"},

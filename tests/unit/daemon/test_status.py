@@ -119,7 +119,8 @@ def test_a_peer_without_a_link_is_a_problem_with_its_reason(member):
     peer = Peer("10.0.0.9:7960", "db1:7960", state="connecting", reason="Connection refused")
     member.dialer.targets.add("db1:7960").peers[peer.address] = peer
     report = status_of(member)
-    assert report.problems(BEGAN) == [], "it has just started, and dials its peers"
+    codes = [problem.code for problem in report.problems(BEGAN)]
+    assert codes == ["catch-up"], "it has just started, and dials its peers"
     for peer.state, words in {
         "never": "has not answered yet",
         "connecting": "is being dialled",

@@ -147,7 +147,7 @@ def test_waiting_writers_share_one_query_to_members_without_a_link():
     inquiries = []
     for number in range(100):
         write(one, f"k{number}")
-        inquiries.append(one.acknowledgements.want(default(one)))
+        inquiries.append(one.acknowledgements.want("default", default(one).clock.copy_times()))
     one.maintain(at(1))
     one.maintain(at(1.01))
     assert one.queries._count == sent + 1
@@ -155,7 +155,7 @@ def test_waiting_writers_share_one_query_to_members_without_a_link():
     settle(lines, 1.1, 1.2, 1.3)
     assert all(node_id(3) in inquiry.answers for inquiry in inquiries)
     write(one, "later")
-    later = one.acknowledgements.want(default(one))
+    later = one.acknowledgements.want("default", default(one).clock.copy_times())
     one.maintain(at(2))
     assert node_id(3) in inquiries[0].answers, "what was answered still holds"
     assert node_id(3) not in later.answers

@@ -363,9 +363,9 @@ def test_a_future_is_held_back_and_taken_back_once_a_peers_clock_agrees():
     write(one, "k", "later")
     assert values(default(one)) == {"k": "later"}
     assert values(default(two)) == {}
-    holders = WriteConcern(one, default(one), "all")
-    assert not holders.is_met(WALL)
-    late = holders.timeout_error(WALL)
+    holders = WriteConcern(one, default(one), "all", is_new=True)
+    assert not holders.is_met(NOW)
+    late = holders.timeout_error(NOW)
     assert isinstance(late, TimedOut)
     reason = "the others can't receive it yet: writes of this node are stamped 1d ahead"
     assert reason in late.message
@@ -380,7 +380,7 @@ def test_a_future_is_held_back_and_taken_back_once_a_peers_clock_agrees():
     assert values(default(two)) == {"k": "later"}
     assert default(one).clock == default(two).clock
     tend(line, at(SETTLE_S + 6))
-    assert holders.is_met(WALL), "it waited for the update that was issued again"
+    assert holders.is_met(NOW), "it waited for the update that was issued again"
 
 
 @pytest.mark.parametrize("has_others", [False, True])
