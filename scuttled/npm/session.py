@@ -57,10 +57,10 @@ from scuttled.replica.update import TICKS_PER_MS, Instant, life_of, parse_source
 HEADER_DELAY_S = 0.25
 # Seconds within which the peer must send its header.
 HEADER_TIMEOUT_S = 10.0
-# If updates were left out because this node was full, the conversation ends once there is space, so
-# that the peer sends them again. It lasts at least FULL_MIN_S seconds.
+# If updates were left out because this node was full or they were in the future, the conversation
+# ends once that is over, so that the peer sends them again. It lasts at least FULL_MIN_S seconds.
 FULL_MIN_S = 10.0
-POLL_S = 1.0  # between checks for space, or for the end of `_holds_back`
+POLL_S = 1.0  # between checks for that, or for the end of `_holds_back`
 DRAW_BYTES = 64 << 10
 # Updates examined in one draw.
 SCAN_ENTRIES_MAX = 1000
@@ -106,6 +106,8 @@ class NpmConversation:
         self._untyped: set[str] = set()
         # True if updates were left out because this node was full.
         self._was_full = False
+        # The latest timestamp that was left out as too far ahead, or 0.
+        self._future_ticks = 0
         self._checked_s = now.mono_s  # when the peer was last checked for something to send
         self._sent_header = False
         self._sent_sync = False
@@ -170,6 +172,7 @@ class NpmConversation:
             return
         try:
             if ticks > (now.wall_ms + self.bridge.node.max_skew_ms) * TICKS_PER_MS:
+                self._future_ticks = max(self._future_ticks, ticks)
                 raise RetryLater("an update from the future")
             self._merge(change, ticks, npm, signature[0] if signature else None, now)
         except (RetryLater, Refused) as error:  # Refused: the clock has too many sources
@@ -295,7 +298,7 @@ class NpmConversation:
         """Return when `draw` may have something to send although nothing happened (monotonic)."""
         if not self._sent_header:
             return self._started_s + HEADER_DELAY_S
-        if self._was_full:
+        if self._was_full or self._future_ticks:
             return max(self._started_s + FULL_MIN_S, self._checked_s + POLL_S)
         return self._checked_s + POLL_S if self.bridge.node.time.ahead_ms else None
 
@@ -322,9 +325,11 @@ class NpmConversation:
         """
         if any(f"{self.bridge.bucket}{part}" in self.bridge.node.models for part in self._untyped):
             return "a part now has a type"
-        if self._was_full and now.mono_s >= self._started_s + FULL_MIN_S:
-            if not self.bridge.node.capacity.is_full:
+        if now.mono_s >= self._started_s + FULL_MIN_S:
+            if self._was_full and not self.bridge.node.capacity.is_full:
                 return "this node can store updates again"
+            if 0 < self._future_ticks <= now.wall_ms * TICKS_PER_MS:
+                return "the time of updates from the future has come"
         return ""
 
     def draw(self, now: Instant) -> bytes:

@@ -124,6 +124,15 @@ def test_an_update_of_an_npm_peer_is_saved_with_its_clock():
     assert dict(saved.times) == default(node).clock.copy_times() != {}
 
 
+def test_a_peer_is_asked_again_once_the_time_of_its_updates_has_come():
+    talk = peer(a_node(), "A", "SYNC", [["k", 1], WALL + 100_000, "A"])
+    said(talk)
+    assert talk.due_s() is not None
+    assert not talk.wants_to_send(at(99))
+    with pytest.raises(RemoteProtocolError, match="has come: reconnect"):
+        said(talk, at(101))
+
+
 def test_a_full_node_takes_deletions_and_later_asks_for_the_rest():
     node = a_node()
     write(node, "large", "x" * 200_000)
