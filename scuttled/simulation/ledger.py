@@ -34,11 +34,13 @@ EXCEPTIONS = {
     "deletion or TTL of its key that never saw it.",
     "newcomer": "What a machine deletes before its first link affects only its own writes.",
     "clock": "A write made with a wrong clock can win, lose or expire as if it had been made at "
-    "the time on that clock, or when the clock was corrected.",
+    "the time on that clock, or when the clock was corrected. If that clock was ahead, the "
+    "machine's next writes count as made when a peer confirms its time.",
     "lead": "While a clock is ahead, writes of all machines can count as later by that much, up to "
     "`max_clock_skew`.",
     "npm": "npm peers keep keys that have expired or whose model was dropped. They can miss or "
     "repeat an imported event, and their own events can run again after an import.",
+    "npm TTL": "A key that all daemons have lost can return from an npm peer, without its TTL.",
     "npm ahead": "npm peers accept any time, so one that receives a write made with a clock that "
     "is ahead keeps it until that time.",
 }
@@ -142,6 +144,7 @@ class Ledger:
         self.outlived: set[Write] = set()  # those that were accepted by the exception "apart"
         self._by_key: defaultdict[str, list[Write]] = defaultdict(list)
         self._private: set[Write] = set()  # deletions before a first link, and what they deleted
+        self._returned: set[Write] = set()  # only npm peers had them for a while
         self._clocks: list[WrongClock] = []
         self._splits: list[Split] = []
         self._story: list[tuple[float, str]] = []
@@ -194,6 +197,9 @@ class Ledger:
                 shown.append(write)
             elif write.value in (view.events or ()) and not write.original:
                 shown.append(write)
+        if self.npm_peers and member not in self.npm_peers:
+            others = [h.writes for name, h in self.holdings.items() if name not in self.npm_peers]
+            self._returned.update(w for w in shown if not any(w in writes for writes in others))
         for write in shown:
             held.setdefault(write, self._now() + self._unsaved_s)
 
@@ -388,7 +394,7 @@ class Ledger:
         """Return why the value of a write must not be shown, or "" if it may."""
         if write in self._private:
             return "a deleted value is back"
-        if self._ends_s(write)[1] < self._now():
+        if self._ends_s(write)[1] < self._now() and write not in self._returned:  # "npm TTL"
             return "a value has outlived its TTL"
         outlived = [removal for removal in removals if self._may_outlive(write, removal)]
         later = [other for other in required if self._is_later(other, write)]

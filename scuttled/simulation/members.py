@@ -341,7 +341,7 @@ class NpmPeer(Guest):
         if model == EVENTS:
             self._events.append(update)
             self._heard.append(value)
-        elif name in self._keys and self._keys[name][1:3] > update[1:3]:
+        elif name in self._keys and self._keys[name][1] > update[1]:  # at a tie, the last one wins
             return False
         else:
             self._keys[name] = update

@@ -43,6 +43,9 @@ KEPT = {
     "an npm peer got an update that waited to be restamped": (517, ""),
     "a lease was set before the daemon had noticed a step of its clock": (2872, ""),
     "an event was hidden before the daemon had noticed a step of its clock": (2958, ""),
+    "the simulated npm peer broke ties in another way than npm": (1919, ""),
+    "an event of an npm peer came while the daemon's clock was behind": (2160, ""),
+    "a lease that all daemons had lost returned from an npm peer": (4566, ""),
 }
 
 

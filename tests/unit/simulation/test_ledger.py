@@ -357,6 +357,15 @@ def test_an_npm_peer_may_keep_only_a_value_from_the_future(fleet, error_s, is_al
     assert fleet.accepts("two", "one") == is_allowed
 
 
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_key_may_return_from_npm_without_its_ttl_only_if_it_was_lost(fleet, is_lost):
+    fleet.npm_peers.add("b")
+    fleet.do("a", "set", "one", ttl_s=5)
+    if is_lost:
+        fleet.lost("a")
+    assert fleet.accepts("one") == is_lost
+
+
 @pytest.mark.parametrize("ttl_s", [5, inf])
 def test_an_npm_peer_may_keep_only_keys_with_a_ttl(fleet, ttl_s):
     fleet.npm_peers.add("b")
