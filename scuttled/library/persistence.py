@@ -84,7 +84,8 @@ class StateDirectory:
             identity = self._directory.read_identity()
             self.renewed = "" if identity is None else self._why_renewed(last_run)
             # Only after a clean end is it known that a model was never shared.
-            self._private = set(last_run.private if last_run and not self.renewed else ())
+            is_whole = last_run and last_run.digests == self._digests and not self._directory.marked
+            self._private = set(last_run.private if last_run and is_whole else ())
             self.author = self._choose_author(author, identity, last_run)
             self._write_identity()
             self._directory.mark()  # before anything is written

@@ -210,6 +210,9 @@ class Membership:
         self.slept_ms = 0
         # The trusted time for the next start, or 0 if timestamps show it: see node/expiry.
         self.trusted_ms = 0
+        # By how much the wall clock is ahead of the trusted time, unless a linked peer supports it.
+        # Rows are stamped without it, or a wrong clock would put all later writes in the future.
+        self.disputed_ms = 0
         # The data with which the next start undoes a move of leases' ends, or (): see node/expiry.
         self.moved: tuple[int, ...] = ()
         # How far the wall clock has jumped since the rows were read. This time is subtracted from
@@ -310,7 +313,7 @@ class Membership:
         trusted_ms = fields.get("trusted")
         member.trusted_ms = trusted_ms if type(trusted_ms) is int else 0
         moved = fields.get("moved")
-        is_valid = isinstance(moved, list) and list(map(type, moved)) == [int] * 4
+        is_valid = isinstance(moved, list) and len(moved) >= 4 and set(map(type, moved)) == {int}
         member.moved = tuple(moved or ()) if is_valid else ()
         if fields.get("stopped") is True:
             self.stopped[node_id] = row.timestamp // TICKS_PER_MS
@@ -468,7 +471,7 @@ class Membership:
 
     def _write(self, key: str, kind: int, payload: bytes, wall_ms: int) -> None:
         if self.model.has_room:
-            self.model.put(key, kind, payload, wall_ms)
+            self.model.put(key, kind, payload, wall_ms - self.disputed_ms)
             self._on_write()
 
     def publish_verdicts(self, verdicts: Mapping[NodeId, Verdict], wall_ms: int) -> None:
@@ -485,7 +488,8 @@ class Membership:
         key = node_id.hex()
         if self.model.find(key, wall_ms) is not None:
             is_diskless = node_id in self.known and self.known[node_id].memory
-            self.model.fill(key.encode(), DELETED, DISKLESS * is_diskless, wall_ms)
+            stamp_ms = wall_ms - self.disputed_ms
+            self.model.fill(key.encode(), DELETED, DISKLESS * is_diskless, stamp_ms)
             self._on_write()
 
     def forget_diskless(self, wall_ms: int) -> None:

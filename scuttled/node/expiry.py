@@ -24,7 +24,8 @@ Differences up to `max_clock_skew` are ignored, as they are between nodes.
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from hashlib import blake2b
-from typing import NamedTuple
+from itertools import chain
+from typing import NamedTuple, Self
 
 from scuttled.errors import Refused
 from scuttled.membership.membership import Membership
@@ -48,6 +49,20 @@ class _Move(NamedTuple):
     last: int  # up to this one.
     shift_ms: int
     from_ms: int  # the old time at the step
+    imports: dict[int, int]  # as `Expiry._imports`; their leases were not moved
+
+    def pack(self) -> tuple[int, ...]:
+        return (*self[:4], *chain.from_iterable(self.imports.items()))
+
+    @classmethod
+    def unpack(cls, numbers: tuple[int, ...]) -> Self:
+        after, last, shift_ms, from_ms, *bounds = numbers
+        imports = dict(zip(bounds[::2], bounds[1::2], strict=False))
+        return cls(after, last, shift_ms, from_ms, imports)
+
+
+def _is_imported(lease: Slot, imports: dict[int, int]) -> bool:
+    return any(after < lease.timestamp <= last for after, last in imports.items())
 
 
 class Expiry:
@@ -105,7 +120,7 @@ class Expiry:
 
         Readers that wait at a hidden lease may then go on: see `Slots.is_disputed`.
         """
-        disputed_ms = 0 if self._has_witness else max(self.doubt_ms, 0)
+        disputed_ms = self._members.disputed_ms
         before, self._dispute = self._dispute, (disputed_ms, self.is_suspect)
         for model in self._models():
             model.agreed_ms = wall_ms - disputed_ms
@@ -129,7 +144,8 @@ class Expiry:
         had_doubt = self.doubt_ms != 0
         self._set_doubt(self.doubt_ms + step_ms, wall_ms)
         if abs(step_ms) > self._skew_ms:
-            self._has_witness, self.is_suspect = False, True
+            self._set_witness(False)
+            self.is_suspect = True
             last = self._author.hlc.last
             if len(self._steps) == STEPS_MAX:  # Give up on the leases that were set until now.
                 self._steps.clear()
@@ -139,9 +155,13 @@ class Expiry:
             is_alone = self._members.count(wall_ms) == 1
             from_ms = wall_ms - step_ms
             self._undo_move(wall_ms)
-            if is_alone and from_ms >= PLAUSIBLE_MS and not self._members.moved:
-                after = max([self._sent, *self._imports.values()])
-                self._members.moved = _Move(after, last, 0, from_ms) if after < last else ()
+            if (
+                is_alone
+                and from_ms >= PLAUSIBLE_MS
+                and not self._members.moved
+                and self._sent < last
+            ):
+                self._members.moved = _Move(self._sent, last, 0, from_ms, self._imports).pack()
             if is_alone or from_ms < PLAUSIBLE_MS:
                 self.move_ends(wall_ms)
         if had_doubt:
@@ -153,7 +173,7 @@ class Expiry:
         `agreeing` says for each peer with an independent clock whether it agrees with ours.
         `has_witness` is True if any linked peer agrees, even one on this machine.
         """
-        self._has_witness = has_witness
+        self._set_witness(has_witness)
         if any(agreeing):
             self._accept_clock(now.wall_ms)
         if not self.doubt_ms:
@@ -178,9 +198,14 @@ class Expiry:
         if self._is_revival_due and wall_ms >= PLAUSIBLE_MS:
             self._revive(wall_ms, wall_ms - self.doubt_ms, is_accepted=True)
 
+    def _set_witness(self, has_witness: bool) -> None:
+        self._has_witness = has_witness
+        self._members.disputed_ms = 0 if has_witness else max(self.doubt_ms, 0)
+
     def _set_doubt(self, doubt_ms: int, wall_ms: int) -> None:
         self.doubt_ms = doubt_ms if abs(doubt_ms) > self._skew_ms else 0
         self._agreed_s = None
+        self._set_witness(self._has_witness)
         # The next start takes the latest timestamp for the trusted time, unless this is saved.
         is_ahead = self._author.hlc.last // TICKS_PER_MS > wall_ms + self._skew_ms
         self._members.trusted_ms = wall_ms - self.doubt_ms if self.doubt_ms > 0 or is_ahead else 0
@@ -207,7 +232,6 @@ class Expiry:
     def note_link(self) -> None:
         """Record that a peer may have all that was written until now."""
         self._sent = self._author.hlc.last
-        self._members.moved = ()
 
     def note_import(self, after: int) -> None:
         """Record that the ends of all leases since the timestamp `after` were given as dates."""
@@ -228,7 +252,7 @@ class Expiry:
         had_no_time = min(time // TICKS_PER_MS, lease.expires_ms) < PLAUSIBLE_MS
         if not (time > self._sent or had_no_time):
             return 0
-        if any(after < time <= last for after, last in self._imports.items()):
+        if _is_imported(lease, self._imports):
             return 0
         shift_ms = sum(step_ms for last, step_ms in self._steps if time <= last)
         return shift_ms if abs(shift_ms) > self._skew_ms else 0
@@ -238,18 +262,18 @@ class Expiry:
         if not self._steps or wall_ms < PLAUSIBLE_MS:
             return
         self._move(wall_ms, self._shift_ms)
-        if self._members.moved and (move := _Move(*self._members.moved)).last > self._sent:
+        if self._members.moved and (move := _Move.unpack(self._members.moved)).last > self._sent:
             shift_ms = move.shift_ms + sum(ms for last, ms in self._steps if move.last <= last)
             is_moved = abs(shift_ms) > self._skew_ms
-            self._members.moved = move._replace(shift_ms=shift_ms) if is_moved else ()
+            self._members.moved = move._replace(shift_ms=shift_ms).pack() if is_moved else ()
         self._steps.clear()
         self.right_after = min(self.right_after, self._sent)
 
     def _undo_move(self, wall_ms: int) -> None:
-        """Undo the unconfirmed move of an earlier run, if the clock shows the old time again."""
+        """Undo an unconfirmed move from before a start or a link, if the old time is back."""
         if not self._members.moved:
             return
-        after, last, shift_ms, from_ms = _Move(*self._members.moved)
+        after, last, shift_ms, from_ms, imports = _Move.unpack(self._members.moved)
         passed_ms = wall_ms - from_ms + JUMP_MS
         # After a step forward, all from the new time on is taken to continue that time.
         if last > self._sent or passed_ms < 0 or 0 < shift_ms <= passed_ms + self._skew_ms:
@@ -257,7 +281,8 @@ class Expiry:
 
         def back_ms(lease: Slot) -> int:
             is_own = node_of(lease.source) == self._author.node_id
-            return -shift_ms if is_own and after < lease.timestamp <= last else 0
+            was_moved = is_own and after < lease.timestamp <= last
+            return -shift_ms if was_moved and not _is_imported(lease, imports) else 0
 
         self._move(wall_ms, back_ms)
         self._members.moved = ()

@@ -61,7 +61,7 @@ from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.signatures import Keyring
 from scuttled.replica.slots import Slots
-from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, node_of, source_text
+from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, source_text
 from scuttled.replica.version_vector import Clock
 from scuttled.subscribers import Subscribers
 from scuttled.trust.invitations import Invitations
@@ -148,8 +148,6 @@ class Node(Host[Link]):
         # Describes the older node that has our id, or "" if there is none. The owner of the node
         # then takes another id and calls `change_id`.
         self.duplicate_id = ""
-        # True if this run began with a saved state that had never met another node.
-        self._began_alone = False
         # True while the database has not recorded that deletions were shed.
         self._is_shedding = False
         # Number of updates refused so far because they were stamped in the future.
@@ -196,7 +194,6 @@ class Node(Host[Link]):
         for user_model in self.user_models():
             self.members.undo_earlier_fold(user_model)
         if self.author.before != self.author.source:
-            self._began_alone = self.alone
             self.durability.lives.note_end(self.author.before, self.models)
         hlc_ms = self.author.hlc.last // TICKS_PER_MS
         self.members.begin(hlc_ms, wall_ms)
@@ -238,6 +235,9 @@ class Node(Host[Link]):
         dropped = [model.name for model in models if model.lookup(CLEAR)]
         if self._is_newcomer and (dropped or any(model.tombstones for model in models)):
             sentences.append("what was deleted or dropped here is not deleted there")
+            kept = [model.name for model in models if model.keeps_deleted and model.tombstones]
+            if kept and not self.alone:
+                sentences[-1] += f", except for keys of {format_names(kept)}, which npm peers share"
         elif dropped:
             sentences.append(f"the drop of {format_names(dropped)} deletes older keys there, too")
         if names and not self._is_newcomer:
@@ -251,34 +251,18 @@ class Node(Host[Link]):
 
     def _shed_deletions(self) -> None:
         """Forget all deletions and drops. No session begins until that is on disk."""
+        # Once there was a link, a peer with the same wrong clock must not end leases for good.
+        ended_ms = inf if self.alone else self.author.now_ms() - max(self.expiry.doubt_ms, 0)
         for model in self._slot_models():
-            if not model.is_system and model.shed_deletions(alone=self.alone):
+            if not model.is_system and model.shed_deletions(ended_ms, alone=self.alone):
                 self._is_shedding = True
-                self.accepted(model, urgent=False)
+                self._restart_sessions(model)  # a linked program may not have the deletions yet
         rows = self.members.model
         if self.alone:
             self._is_shedding |= any(model.log.live for model in self.user_models())
             rows.was_linked = True
             rows.log.storage.require_database()
             self.accepted(rows, urgent=False)
-
-    def _check_past(self, members: Clock, wall_ms: int) -> None:
-        """Set floors if a peer's clock of `_members` shows that this node was not always alone.
-
-        The state is then a backup from before the first link, and peers may hold keys whose
-        deletion it has forgotten. A new timestamp in the floor makes all of them rejoin.
-        """
-        own = [item for item in members.items() if node_of(item[0]) == self.author.node_id]
-        if self.members.model.clock.covers_all(own):
-            return
-        self._began_alone = False
-        for model in self._slot_models():
-            if model.log.forgotten and not model.is_system:
-                mark = [(self.author.source, self.author.hlc.next(wall_ms))]
-                model.commit(mark)
-                model.floor.merge(mark)
-                model.log.storage.require_database()
-                self._restart_sessions(model)
 
     # --- models ---
 
@@ -478,10 +462,11 @@ class Node(Host[Link]):
         not known which clock the end of a lease was computed with.
         """
         offset_ms = now.wall_ms - now.mono_s * 1000
-        if offset_ms - self._offset_ms >= JUMP_MS:
-            # The machine may have gone back to a snapshot with its memory. Nothing else shows that.
-            self._begin_life(now.wall_ms)
+        # The machine may have gone back to a snapshot with its memory. Nothing else shows that.
+        may_be_resumed = offset_ms - self._offset_ms >= JUMP_MS
         self._offset_ms = offset_ms
+        if may_be_resumed:
+            self._end_life()
         asleep_s = steady_s - now.mono_s  # the monotonic clock stops while a machine sleeps
         if asleep_s - self._asleep_s >= SLEPT_S:
             self.members.slept_ms = now.wall_ms
@@ -489,7 +474,7 @@ class Node(Host[Link]):
         jump_ms = self.time.detect_jump(now, steady_s)
         self.members.note_clock_jump(jump_ms)
         self.expiry.follow_clock(now.wall_ms, jump_ms, is_linked=bool(self.links))
-        if jump_ms:
+        if jump_ms or may_be_resumed:
             self.time.measure(self.author.hlc.last // TICKS_PER_MS, now.wall_ms)
             self._announce(now.wall_ms)  # with the trusted time, before anything is hidden
             self.expire(now.wall_ms)
@@ -506,11 +491,13 @@ class Node(Host[Link]):
 
     # --- new lives: this node goes on under another source ---
 
-    def _begin_life(self, wall_ms: int) -> None:
-        """Continue as a new source, since the present one may have written more than is here."""
+    def _end_life(self) -> None:
+        """Continue as a new source, since the present one may have written more than is here.
+
+        The caller has to announce it.
+        """
         self.durability.lives.note_end(self.author.source, self.models)
         self.author.renew()
-        self._announce(wall_ms)
 
     def _take_back(self, now: Instant) -> None:
         """Write updates again, in a new life, if their timestamps are too far ahead for peers."""
@@ -537,7 +524,8 @@ class Node(Host[Link]):
     def note_lost_storage(self, wall_ms: int) -> None:
         """Save everything again, because storage has lost its data."""
         self.durability.forget_saved()
-        self._begin_life(wall_ms)
+        self._end_life()
+        self._announce(wall_ms)
 
     def change_id(self, node_id: NodeId, wall_ms: int) -> None:
         """Continue under another id, because a live node has this one. All links start again."""
@@ -557,12 +545,11 @@ class Node(Host[Link]):
             self.maintenance.wake()
 
     def peer_clock(self, link: Link, model: Scuttlebutt, clock: Clock, now: Instant) -> None:
-        if self._began_alone and model is self.members.model:
-            self._check_past(clock, now.wall_ms)
         source = self.author.source
         if clock[source] <= model.clock[source]:
             return
-        self._begin_life(now.wall_ms)
+        self._end_life()
+        self._announce(now.wall_ms)
         self.notices.warn(
             f"a peer has newer updates of {source_text(source)} than this node (was this machine "
             f"set back to a snapshot?): continuing as {source_text(self.author.source)}"

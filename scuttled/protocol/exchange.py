@@ -302,6 +302,9 @@ class Exchange:
 
     def _follow_peer_clock(self, session: Session) -> None:
         """Do what follows from the peer's CLOCK, as far as its folds are known."""
+        if session.has_their_folds and session.model.meet_first_peer(session.confirmed):
+            self.restart(session.model)
+            self.host.folds_learned(session.model)  # the floor has to be saved and passed on, too
         self.host.peer_clock(self.link, session.model, session.confirmed, self.link.received_at)
         if session.complete:
             self._send_held_clocks(session)

@@ -122,6 +122,8 @@ class Scuttlebutt(SourceLimits, ABC):
         # True until updates may have left this object, or have come in. A program's deletions until
         # then concern only its own writes: see library/replicate.
         self.is_private = True
+        # True if deletions were forgotten without raising the floor, until `meet_first_peer`.
+        self.lacks_floor = False
         # Peers are asked to save updates below this log position at once: see `hurry`.
         self.urgent_to = 0
         # `_compact` runs when the log holds this many entries.
@@ -428,6 +430,22 @@ class Scuttlebutt(SourceLimits, ABC):
         self.joins += 1
         if self.observers is not None:
             self.observers.notify()
+
+    def meet_first_peer(self, theirs: Clock) -> bool:
+        """Check that the first peer has no update of this model. Returns True if it has some.
+
+        This state was then copied before it was shared, and the peer may hold what it has deleted
+        since. A new timestamp in the floor makes the peer rejoin, which removes just that.
+        """
+        lacked_floor, self.lacks_floor = self.lacks_floor, False
+        if not (lacked_floor and any(theirs[source] for source in self.clock.unfolded())):
+            return False
+        mark = [(self.author.source, self.author.hlc.next(self.now_ms()))]
+        self.clock.merge(mark)
+        self.floor.merge(mark)
+        self.log.storage.require_database()
+        self.joins += 1
+        return True
 
     def discard_state(self) -> "DiscardedState":
         """Return the large parts of the state, to be freed in chunks once it is no longer used."""

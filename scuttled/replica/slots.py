@@ -427,13 +427,16 @@ class Slots(Scuttlebutt):
             self.log.forget_all()
             self.log.storage.require_database()
 
-    def shed_deletions(self, *, alone: bool) -> bool:
+    def shed_deletions(self, ended_ms: float = inf, *, alone: bool) -> bool:
         """Forget all deletions and the drop at once, so that they remove nothing on other nodes.
 
-        Only for a private model, or a node that knows no other daemon. For `alone` see
-        `collect`. Returns whether there were any.
+        Only for a private model, or a node that knows no other daemon. Leases that end after
+        `ended_ms` stay. For `alone` see `collect`. Returns whether there were any.
         """
-        slots = [] if self.keeps_deleted and not alone else list(self._tombstones)
+        hidden = {lease.slot for lease in self.ended() if lease.expires_ms > ended_ms}
+        slots = [slot for slot in self._tombstones if slot not in hidden]
+        if self.keeps_deleted and not alone:
+            slots = []
         if self._void is not None:
             slots.append(CLEAR)
         entries = (self.log.entry(self._slots[slot]) for slot in slots)
@@ -444,6 +447,7 @@ class Slots(Scuttlebutt):
         if not alone:
             self.floor.merge(times)
         self.vacate(slots)
+        self.lacks_floor |= alone and self.log.forgotten > 0
         return bool(slots)
 
     def oldest_tombstones(self) -> list[Slot]:

@@ -159,7 +159,7 @@ RULES = {
         f"{APART} restarts folds",
     ),
     "a newcomer sheds its deletions": (
-        *(Node._shed_deletions, "model.shed_deletions(alone=self.alone)", "False"),
+        *(Node._shed_deletions, "model.shed_deletions(ended_ms, alone=self.alone)", "False"),
         "newcomer unchecked",
     ),
     "peers repair a difference": (

@@ -224,3 +224,57 @@ def test_setting_the_clock_does_not_move_the_end_of_an_imported_key(
     set_clock(fleet, new, 0)
     assert keys(new) == ["k", "own"]
     assert new.json("get", "k")[0]["expires_ms"] == daemon.json("get", "k")[0]["expires_ms"]
+
+
+def test_an_import_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon, tmp_path):
+    daemon.cli("-m", "other", "set", "imported", "v", "--ttl", "1d")
+    daemon.cli("-m", "other", "export", str(tmp_path / "backup"))
+    daemon.cli("set", "k", "v", "--ttl", "1h")
+    daemon.cli("import", str(tmp_path / "backup"), "-m", "default")
+    before = daemon.json("ls", "-l")
+    set_clock(fleet, daemon, -2 * HOUR)
+    set_clock(fleet, daemon, 0, restart=True)
+    ends = [[row["expires_ms"] for row in rows] for rows in (before, daemon.json("ls", "-l"))]
+    assert ends[0] == ends[1]
+
+
+def test_a_link_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon):
+    daemon.cli("set", "k", "v", "--ttl", "1h")
+    before = daemon.json("get", "k")[0]["expires_ms"]
+    set_clock(fleet, daemon, -2 * HOUR)
+    visitor = started(fleet, "visitor", -2 * HOUR, peers=["a"], args=["--memory"])
+    visitor.wait("--peers", "1")
+    visitor.stop()
+    set_clock(fleet, daemon, 0)
+    assert daemon.json("get", "k")[0]["expires_ms"] == before
+
+
+def test_a_peer_without_disk_and_with_the_same_wrong_clock_ends_no_lease(fleet):
+    a = fleet.daemon("a")
+    m = fleet.daemon("m", peers=["a"], args=["--memory"])
+    a.cli("set", "k", "v", "--ttl", "1h")
+    m.wait("--key", "k")
+    m.stop()
+    fleet.time.sleep(1)
+    for ahead_s in (24 * HOUR, 0):
+        set_clock(fleet, a, ahead_s, restart=bool(ahead_s))
+        m.clock_ahead_s = ahead_s
+        if ahead_s:
+            m.start().wait("--peers", "1")
+    assert keys(a) == ["k"]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_clock_that_was_ahead_while_nothing_was_written_harms_no_later_write(fleet, restart):
+    a, b = fleet.mesh("a", "b")
+    b.stop()
+    set_clock(fleet, a, 24 * HOUR, restart=restart)
+    fleet.time.sleep(20)
+    set_clock(fleet, a, 0, restart=restart)
+    a.cli("set", "k", "earlier")
+    a.pause()
+    fleet.time.sleep(3)
+    b.start().cli("set", "k", "later")
+    a.resume()
+    synced(a, b)
+    assert [daemon.text("get", "k") for daemon in (a, b)] == ["later", "later"]

@@ -2,9 +2,11 @@
 
 import shutil
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
+from support.waiting import until
 
 from scuttled import Log, Map, StateDirectory, replicate, save
 from scuttled.errors import ScuttledError
@@ -58,7 +60,7 @@ def test_deletions_count_once_a_program_has_shared_its_model(fleet, daemon, tmp_
             await replicate(directory.open(Map, "default"), stream, tail=False)
 
     fleet.time.do(try_out_and_link)
-    kept = ["deleted", "dropped"] if how in ("in one run", "restarted") else []
+    kept = ["deleted", "dropped"] if how in ("in one run", "restarted", "copied") else []
     assert daemon.text("ls").splitlines() == ["brought", *kept]
 
 
@@ -77,3 +79,56 @@ def test_a_linked_program_blocks_no_wait_and_confirms_none(fleet):
     b.start()
     a.cli("-m", "other", "set", "k", "v", "--wait", "all", "--timeout", "5s")
     a.wait("--peers", "2", "--synced")
+
+
+@pytest.mark.parametrize("who", ["program", "daemon"])
+def test_a_copy_from_before_the_first_link_deletes_its_own_keys(fleet, daemon, tmp_path, who):
+    """The original has shared them meanwhile."""
+
+    async def run_program(*, links, deletes=False):
+        with StateDirectory(tmp_path / "program") as directory:
+            model = directory.open(Map, "default")
+            if not links:
+                model["program"] = "v"
+            if deletes:
+                del model["program"]
+            if links:
+                stream = await fleet.network.connect("program", daemon.address)
+                await replicate(model, stream, tail=False)
+            return sorted(model)
+
+    fleet.time.do(partial(run_program, links=False))
+    daemon.cli("set", "daemon", "v")
+    daemon.stop()
+    state = tmp_path / "program" if who == "program" else daemon.data
+    shutil.copytree(state, tmp_path / "backup")
+    daemon.start()
+    assert fleet.time.do(partial(run_program, links=True)) == ["daemon", "program"]
+    daemon.stop()
+    shutil.rmtree(state)
+    shutil.copytree(tmp_path / "backup", state)
+    daemon.start()
+    if who == "daemon":
+        daemon.cli("del", "daemon")
+    keys = fleet.time.do(partial(run_program, links=True, deletes=who == "program"))
+    assert keys == daemon.text("ls").split() == sorted({"daemon", "program"} - {who})
+
+
+def test_a_slow_program_gets_a_deletion_although_the_first_daemon_joins(fleet, daemon):
+    model = Map("default")
+
+    async def stay_linked():
+        with suppress(ScuttledError):
+            await replicate(model, await fleet.network.connect("program", daemon.address))
+
+    daemon.cli("set", "k", "v")
+    fleet.time.begin(stay_linked)
+    until(lambda: "k" in model, "the program to have the key")
+    way = fleet.network.route(daemon.address, "program")
+    way.block()
+    daemon.set_many({f"large/{number}": "x" * 100_000 for number in range(50)})
+    daemon.cli("del", "k")
+    fleet.daemon("b", peers=["a"]).wait("--key", "large/49")
+    way.unblock()
+    until(lambda: len(model) == 50, "the program to have just the large keys")
+    assert "k" not in model

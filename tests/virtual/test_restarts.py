@@ -5,6 +5,7 @@
 
 import json
 
+from support.npm_talk import peer
 from support.waiting import until
 
 from scuttled.client.watching import split_cursor
@@ -149,3 +150,12 @@ def test_join_says_what_becomes_of_the_data_of_a_machine_that_was_tried_alone(fl
     new.wait("--synced")
     assert new.cli("-m", "flags", "get", "kept").stdout == b"1"
     assert new.cli("join", a.address).stderr == b""
+
+
+def test_join_names_the_models_whose_deletions_are_kept_for_npm_peers(fleet):
+    a, new = fleet.daemon("a"), fleet.daemon("new")
+    new.cli("set", "tried", "1")
+    peer(new.node, "app")
+    new.cli("del", "tried")
+    said = " ".join(new.cli("join", a.address).stderr.decode().split())
+    assert "is not deleted there, except for keys of default, which npm peers share" in said
