@@ -242,6 +242,10 @@ class Expiry:
     def note_restamped(self, limit: int) -> None:
         """Record that the updates above the timestamp `limit` were written again."""
         self.right_after = min(self.right_after, limit)
+        if self._members.moved and not (move := _Move.unpack(self._members.moved)).imports:
+            # All their ends fit the new time now, so an undo has to include them.
+            move = move._replace(after=min(move.after, limit), last=self._author.hlc.last)
+            self._members.moved = move.pack()
         self.note_link()
 
     def _shift_ms(self, lease: Slot) -> int:

@@ -238,12 +238,13 @@ def test_an_import_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon, t
     assert ends[0] == ends[1]
 
 
-def test_a_link_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon):
+@pytest.mark.parametrize("until", [("--peers", "1"), ("--key", "k")], ids=["brief", "restamped"])
+def test_a_link_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon, until):
     daemon.cli("set", "k", "v", "--ttl", "1h")
     before = daemon.json("get", "k")[0]["expires_ms"]
     set_clock(fleet, daemon, -2 * HOUR)
     visitor = started(fleet, "visitor", -2 * HOUR, peers=["a"], args=["--memory"])
-    visitor.wait("--peers", "1")
+    visitor.wait(*until)
     visitor.stop()
     set_clock(fleet, daemon, 0)
     assert daemon.json("get", "k")[0]["expires_ms"] == before
