@@ -217,7 +217,10 @@ class Map(Slots, MutableMapping[str, Any]):
 
     @operation
     def plant(self, path: str, tree: Any) -> int:
-        """Replace everything at a path by nested objects. Returns the number of changed keys."""
+        """Replace everything at a path by nested objects. Returns the number of changed keys.
+
+        Unchanged keys get the TTL of the model again, as if they were set.
+        """
         current = self._below(path)
         wanted = dict(_leaves(path.rstrip("/"), tree))
         # Check all keys and values first, so that an invalid one changes nothing.
@@ -230,10 +233,16 @@ class Map(Slots, MutableMapping[str, Any]):
         }
         packed = {key: pack(value) for key, value in changed.items()}
         removed = [key for key in current if key not in wanted]
-        for key, (kind, data) in packed.items():
-            self.put(key, kind, data, self.now_ms())
+        now_ms = self.now_ms()
+        expires_ms = self.expires_ms(now_ms)
+        for key in wanted:
+            if key in packed:
+                self.put(key, *packed[key], now_ms)
+            elif (slot := self.lookup(key_slot(key))) and slot.expires_ms != expires_ms:
+                # The stored form stays: `tree` returns bytes and JSON strings like text.
+                self.put(key, slot.kind, slot.payload, now_ms)
         for key in removed:
-            self.discard(key, self.now_ms())
+            self.discard(key, now_ms)
         return len(packed) + len(removed)
 
     def _below(self, path: str) -> dict[str, Any]:

@@ -134,6 +134,24 @@ def test_a_planted_tree_replaces_all_below_its_path():
     assert call(model, "tree", ["svc"]) is None
 
 
+def test_planting_renews_the_ttl_of_unchanged_leaves_and_keeps_their_form():
+    model = a_map()
+    model.set_options(WALL, ttl_ms=4000)
+    model.put("web/host", JSON, b' "a"', WALL)
+    model.author.now_ms = lambda: WALL + 3000
+    assert model.plant("web", {"host": "a"}) == 0
+    slot = model.find("web/host", WALL + 3000)
+    assert (slot.kind, slot.payload, slot.expires_ms) == (JSON, b' "a"', WALL + 7000)
+
+
+def test_planting_ends_the_own_ttl_of_an_unchanged_leaf():
+    model = a_map()
+    put(model, "web/host", "a", ttl_ms=4000)
+    model.author.now_ms = lambda: WALL
+    model.plant("web", {"host": "a"})
+    assert model.find("web/host", WALL).expires_ms == 0
+
+
 @pytest.mark.parametrize(
     ("old", "new"), [(1, True), (False, 0), (1, 1.0), ([{"a": 0}], [{"a": False}])]
 )
