@@ -41,12 +41,14 @@ from scuttled.control.watch import (
 )
 from scuttled.errors import DataError, Refused, UsageError
 from scuttled.models.events import ANY_SOURCE, Events, Listener, check_name, read_cursor
-from scuttled.models.map import TTL_MS_MAX, Map, key_slot
+from scuttled.models.map import TTL_MS_MAX, Map, key_slot, kind_warning
 from scuttled.models.payload import check_value
 from scuttled.models.registry import MODELS, dump_value
 from scuttled.node.node import DEFAULT_MODEL, Node
 from scuttled.replica.change import (
     CLEAR,
+    KIND_BITS,
+    KINDS,
     OWN,
     SLOT_BYTES_MAX,
     Slot,
@@ -120,7 +122,7 @@ def set_(
     if_absent: bool = False,
     if_rev: str = "",
 ) -> Answer:
-    """Set a key. Return its new revision.
+    """Set a key. Return its new revision, and a warning if its value had another kind.
 
     `others` are the keys and values of more `set` requests, whose other fields are the same. If one
     is not valid, none is written.
@@ -136,19 +138,26 @@ def set_(
             _check_rev("written", key, if_rev, slot)
     ttl_ms = ttl_ms or (existing.ttl_ms if isinstance(existing, Map) else 0)
     expires_ms = wall_ms + ttl_ms if ttl_ms else 0
-    changes = [
-        make_change(key_slot(name), *check_value(kind, data), expires_ms)
-        for name, data in ((key, value), *others)
-    ]
+    slots, changes = [], []
+    for name, data in ((key, value), *others):
+        slots.append(encoded := key_slot(name))
+        number, payload = check_value(kind, data)
+        changes.append(make_change(encoded, number, payload, expires_ms))
     target = node.model_to_write(model, Map.data_type, size=sum(map(len, changes)))
+    assert isinstance(target, Map)
+    old_kinds = target.replaced_kinds(slots, changes, wall_ms)
     records = target.write_all(changes, wall_ms)
     node.accepted(target)
     # Peers whose clocks are further ahead than the TTL will never show the key.
     unseen = node.time.ttl_warning(ttl_ms) if ttl_ms else ""
     warning = {"warning": unseen} if unseen else {}
     author = source_text(node.author.source)
-    first, *rest = [{"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records]
-    return Answer(first, (target, target.log.end), rest)
+    answers = [{"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records]
+    for index, old in old_kinds.items():
+        changed = kind_warning(slots[index].decode(), old, changes[index][0] & KIND_BITS)
+        answers[index]["warning"] = f"{changed}; {unseen}" if unseen else changed
+        answers[index]["old_kind"] = KINDS[old]
+    return Answer(answers[0], (target, target.log.end), answers[1:])
 
 
 def _check_rev(verb: str, key: str, rev: str, slot: Slot | None) -> None:

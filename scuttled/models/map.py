@@ -3,13 +3,31 @@
 A slot is a key. A value is text, bytes or JSON, and is kept as the exact bytes that `get` returns.
 """
 
-from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
+from collections.abc import (
+    ItemsView,
+    Iterable,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    Sequence,
+    ValuesView,
+)
 from typing import Any
 
 from scuttled.errors import DataError, RemoteProtocolError, UsageError
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, plain_value
-from scuttled.replica.change import DELETED, SLOT_BYTES_MAX, Slot, make_change
+from scuttled.replica.change import (
+    BYTES,
+    DELETED,
+    JSON,
+    KIND_AT,
+    KIND_BITS,
+    SLOT_BYTES_MAX,
+    TEXT,
+    Slot,
+    make_change,
+)
 from scuttled.replica.slots import OPTION_MS_MAX, Slots
 from scuttled.replica.update import Update
 from scuttled.strict_json import is_same_json
@@ -31,6 +49,23 @@ def key_slot(key: object) -> bytes:
     if slot[0] == 0:
         raise DataError(f"key {key!r:.80} begins with NUL, which is reserved")
     return slot
+
+
+_KIND_NAMES = {TEXT: "text", BYTES: "bytes", JSON: "JSON"}
+_HOW_TO_WRITE = {
+    TEXT: "`scuttled set` without --json-value writes UTF-8 as text",
+    BYTES: "`scuttled set` writes bytes only if the value is not UTF-8",
+    JSON: "`scuttled set --json-value` writes JSON",
+}
+
+
+def kind_warning(key: str, old: int, new: int) -> str:
+    """Return the warning for a write that has changed the kind of a value.
+
+    Programs get another type then: the text `false` is true in most languages.
+    """
+    change = f"'{key:.200}' was {_KIND_NAMES[old]} and is now {_KIND_NAMES[new]}"
+    return f"{change}, so programs get another type; {_HOW_TO_WRITE[old]}"
 
 
 class _Branch(dict[str, Any]):
@@ -100,6 +135,28 @@ class Map(Slots, MutableMapping[str, Any]):
         Raises UsageError or DataError if the key is not valid.
         """
         return self.live(key_slot(key), wall_ms)
+
+    def replaced_kinds(
+        self, slots: Sequence[bytes], changes: Sequence[bytes], wall_ms: int
+    ) -> dict[int, int]:
+        """Return the old kind, by index, for each change that would give a value another kind.
+
+        Every `set` calls this, so a record is decoded only if its kind differs.
+        """
+        replaced = {}
+        written: dict[bytes, int] = {}  # the kinds of earlier changes in `changes`
+        position_of, entry = self._slots.get, self.log.entry
+        for index, slot in enumerate(slots):
+            kind = changes[index][0] & KIND_BITS
+            if slot in written:
+                if written[slot] != kind:
+                    replaced[index] = written[slot]
+            elif (position := position_of(slot)) is not None:
+                old = entry(position)[0][KIND_AT] & KIND_BITS
+                if old != kind and self.live(slot, wall_ms):
+                    replaced[index] = old
+            written[slot] = kind
+        return replaced
 
     @property
     def ttl_ms(self) -> int:

@@ -162,10 +162,10 @@ def test_a_table_shortens_revisions_and_values_unless_wide(daemon):
     daemon.cli("set", "k", "v" * 200)
     rev = daemon.json("get", "k")[0]["rev"]
     ticks, node, _ = rev.split(".")
-    _, value, short, *_ = daemon.on_terminal("ls", "-l")[1].splitlines()[1].split()
+    _, value, _, short, *_ = daemon.on_terminal("ls", "-l")[1].splitlines()[1].split()
     assert (value[-2:], short) == ("v…", f"…{ticks[-10:]}.{node[:4]}")
     wide = daemon.on_terminal("ls", "-l", "--wide")[1].splitlines()[1].split()
-    assert wide[1:3] == ["v" * 200, rev]
+    assert wide[1:4] == ["v" * 200, "text", rev]
 
 
 def test_del_reports_the_number_of_keys_and_asks_before_it_deletes_by_prefix(keys):

@@ -37,7 +37,7 @@ SILENT = {
 }
 TABLES = {
     "ls": "KEY",
-    "ls -l": "KEY VALUE REV NODE AGE",
+    "ls -l": "KEY VALUE KIND REV NODE AGE",
     "ls --depth 1": "KEY KEYS",
     "model ls": "NAME TYPE KEYS TOMBSTONES SIZE",
     "peers": "NODE ADDRESS STATE RTT LAG SEEN VERSION",

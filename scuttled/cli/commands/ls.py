@@ -18,7 +18,7 @@ from scuttled.units import format_duration
 def ls(
     settings: Settings,
     pattern: str = argument("[PATTERN]", default="", blank=True, complete="patterns"),
-    long: bool = option("-l", "Show value, revision, node and age, too."),
+    long: bool = option("-l", "Show value, kind, revision, node and age, too."),
     wide: bool = option("--wide", "Do not shorten revisions and values."),
     depth: int | None = option("--depth N", "Group keys at the N-th slash.", POSITIVE),
     count: bool = option("--count", "Show only the number of keys."),
@@ -30,9 +30,9 @@ def ls(
     A PATTERN that ends in / is a prefix, one with * or ? is a glob (quote it), and any other is a
     single key. A backslash makes one of * ? / \ = - literal: 'a\*b' and 'dir\/' are single keys.
 
-    On a terminal only the end of each revision is shown; --wide and get -l show all of it. In a
-    pipe: lines of KEY, or with -l KEY VALUE REV NODE TIME_MS, separated by tabs; an empty VALUE is
-    "-".
+    On a terminal, KIND is text, json or bytes, and only the end of each revision is shown; --wide
+    and get -l show all of it. In a pipe: lines of KEY, or with -l KEY VALUE REV NODE TIME_MS,
+    separated by tabs; an empty VALUE is "-".
 
     Examples:
         scuttled ls
@@ -74,6 +74,7 @@ def ls(
         if long:
             cells |= {
                 "VALUE": lambda row: "(deleted)" if row.kind == "deleted" else row.value or b"",
+                "KIND": lambda row: None if row.kind == "deleted" else row.kind,
                 "REV": lambda row: row.rev if wide else short_revision(row.rev),
                 "NODE": lambda row: settings.label(row.name, revision(row.rev)[0]),
                 "AGE": lambda r: format_duration(max(now_ms - revision(r.rev)[1], 0) / 1000),

@@ -4,7 +4,7 @@ import os
 
 from scuttled.cli import output
 from scuttled.cli.declaration import argument, command, lifetime, option
-from scuttled.cli.settings import Settings
+from scuttled.cli.settings import Settings, join, with_program_path
 from scuttled.client.client import BATCHES, TIMEOUT_S, VALUE_BYTES_MAX
 from scuttled.errors import DataError, Refused, UsageError
 
@@ -56,6 +56,34 @@ def read_value(
     return "json", text.strip(" \t\r\n").encode()
 
 
+def _advise_old_kind(
+    settings: Settings,
+    old_kind: str,
+    key: str,
+    value: str | None,
+    path: str | None,
+    ttl: float | None,
+    wait: WaitLevel,
+) -> None:
+    """Show the command that writes the value of a `set` again, as JSON or as text.
+
+    There is none for a value that came from standard input, or that can't be shown on one line.
+    """
+    source = ["--file", path] if path is not None else []
+    arguments = [key] if value is None else [key, value]
+    if "-" in (value, path) or not "".join(source + arguments).isprintable():
+        return
+    options = [*source, "--json-value"] if old_kind == "json" else source
+    if ttl:
+        options += ["--ttl", f"{ttl:.3f}".rstrip("0").rstrip(".") + "s"]
+    if wait is not None:
+        options += ["--wait", str(wait)]
+    has_dash = any(word.startswith("-") for word in arguments)
+    words = [*options, "--", *arguments] if has_dash else [*arguments, *options]
+    hint = settings.with_options(join(["scuttled", "set", *words]))
+    settings.say(f"hint: {with_program_path(hint)}")
+
+
 # --- `--wait`: a write that returns when other nodes have it on disk, too ---
 
 
@@ -104,13 +132,16 @@ def set_(
     key: str = argument("KEY", blank=True, complete="keys"),
     value: str | None = argument("[VALUE]", blank=True),
     path: str | None = option("--file PATH", "Read the value from this file; - is standard input."),
-    json_value: bool = option("--json-value", "Fail unless the value is valid JSON."),
+    json_value: bool = option("--json-value", "Store it as JSON; fail if it is not valid."),
     ttl: float | None = option("--ttl D", "Delete the key after this time: 30s.", lifetime),
     if_absent: bool = option("--if-absent", "Write only if this node has no such key."),
     if_rev: str | None = option("--if-rev REV", "Write only if the key has this revision here."),
     wait: WaitLevel = _WAIT,
 ) -> None:
     """Set KEY to VALUE.
+
+    VALUE is stored as text, or as bytes if it is not UTF-8. For a program to get a boolean or a
+    number, use --json-value. A write that changes the kind of a value gets a warning.
 
     A VALUE of - reads standard input unchanged. --if-absent and --if-rev are checked on this node
     only: if another node writes the same key at the same time, the later write wins. --wait returns
@@ -148,6 +179,11 @@ def set_(
             lookalike = model_keys.find_other_form(client, model, key)
     if warning := answer.get("warning"):
         output.say(f"scuttled: {warning}")
+    if answer.get("old_kind") in ("json", "text"):
+        from scuttled.client.json_form import parse_json
+
+        if parse_json(content) is not None:  # only then it can be written as either kind
+            _advise_old_kind(settings, answer["old_kind"], key, value, path, ttl, wait)
 
     form, rev = settings.form, answer["rev"]
     if form == "json":
@@ -303,6 +339,8 @@ def call(
     values = [parsed[0] if (parsed := parse_json(arg)) else arg for arg in args]
     fields = {"model": settings.model, "operation": operation}
     answer = settings.request("call", **fields, args=values, **_wait_fields(settings, wait))
+    if warning := answer.get("warning"):
+        output.say(f"scuttled: {warning}")
     result = answer.get("result")
     if settings.json:
         output.emit({**fields, "result": result, **_replicas_fields(answer)})
