@@ -23,11 +23,11 @@ from scuttled.control.operation import (
 )
 from scuttled.errors import DataError, Refused, TooManySources, UsageError
 from scuttled.models import operations as type_operations
-from scuttled.models.map import Map
+from scuttled.models.map import Map, kind_warning
 from scuttled.models.payload import exact
 from scuttled.models.registry import MODELS, make_model
 from scuttled.node.node import DEFAULT_MODEL, Node
-from scuttled.replica.change import CLEAR, DELETED, OPTIONS, parse
+from scuttled.replica.change import CLEAR, DELETED, OPTIONS, Slot, parse
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.signatures import change_of
@@ -160,6 +160,7 @@ def call(
         node.durability.check_writable(frees=method.frees)
         if not method.frees:
             node.capacity.check(model)
+    old = _slot_to_set(target, operation, args)
     try:
         returned = type_operations.call(target, operation, args)
         result = exact(returned, kinds=False)
@@ -173,7 +174,17 @@ def call(
     # A write that changes nothing may repeat one that is not on disk yet.
     is_write = target.log.end != old_end or (method is not None and method.writes)
     until = (target, target.log.end) if is_write else None
+    if old and (new := _slot_to_set(target, operation, args)) and new.kind != old.kind:
+        warning = kind_warning(args[0], old.kind, new.kind)
+        return Answer({"result": result, "warning": warning}, until)
     return Answer({"result": result}, until)
+
+
+def _slot_to_set(model: Scuttlebutt, operation: str, args: Sequence[Any]) -> Slot | None:
+    """Return the slot of the key that a call of a map's `set` names, if that key exists."""
+    if isinstance(model, Map) and operation == "set" and args and args[0] in model:
+        return model.find(args[0], model.now_ms())
+    return None
 
 
 # --- backup and restore ---
