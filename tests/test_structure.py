@@ -68,7 +68,7 @@ HOMES = {
 IMPURE = {
     *AWAITING,
     *("library", "paper", "cli", "scuttled", "__main__"),
-    *("client.client", "client.connection", "replica.default_author"),
+    *("client.client", "client.connection", "client.mirror_thread", "replica.default_author"),
 }
 IMPURE_MODULES = {"time", "random", "secrets", "uuid", "asyncio", "threading", "trio"}
 IMPURE_CALLS = {"datetime.now", "datetime.utcnow", "date.today", "os.urandom"}
