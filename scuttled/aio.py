@@ -9,15 +9,16 @@
                 print(change.op, change.key, change.value)
 
 `client/protocol` implements the protocol, as for the blocking client; this module adds waiting.
-It starts no tasks. One of the tasks that wait for a reply reads the socket for all of them, and
-passes this duty on when it stops waiting. There is no `await` between receiving data and assigning
-it to its requests, so cancelling a task never loses data of others.
+Only a mirror starts a task. One of the tasks that wait for a reply reads the socket for all of
+them, and passes this duty on when it stops waiting. There is no `await` between receiving data and
+assigning it to its requests, so cancelling a task never loses data of others.
 """
 
 import math
+import os
 import sys
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
 from socket import socket
 from threading import local
@@ -26,6 +27,7 @@ from weakref import WeakSet
 
 from scuttled.client.client import TIMEOUT_S, paths_to_try
 from scuttled.client.connection import BACKLOG_PAUSE_S, Connection, connect, timed_out, unreachable
+from scuttled.client.mirror import CLOSED, Mirror, MirrorFeed
 from scuttled.client.protocol import GREETING, Fields, Row
 from scuttled.client.rows import StreamPart
 from scuttled.client.verbs import in_parts, listed, loads, set_fields, unpacked
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     import asyncio
 
     import trio
+
+Work = Callable[[], Coroutine[Any, Any, None]]
 
 # --- waiting with asyncio or trio; neither is imported unless the program uses it ----------------
 
@@ -49,6 +53,7 @@ class AsyncioWaiting:
         self.loop = current_loop()
         self.new_event = asyncio.Event
         self.sleep = asyncio.sleep
+        self.now_s = asyncio.get_running_loop().time
         self.deadline = asyncio.timeout  # raises TimeoutError; None: never
 
     async def wait_ready(self, sock: socket, *, to_write: bool) -> None:
@@ -71,6 +76,20 @@ class AsyncioWaiting:
     def wake(self) -> None:
         self._is_ready.set()
 
+    @asynccontextmanager
+    async def running(self, work: Work) -> AsyncIterator[None]:
+        """Run `work` in a task, which is cancelled at the end of the block."""
+        import asyncio
+
+        task = asyncio.create_task(work())
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+            if not task.cancelled():
+                task.result()
+
 
 class TrioWaiting:
     """The interface of `AsyncioWaiting`, implemented with trio."""
@@ -81,6 +100,7 @@ class TrioWaiting:
         self.loop = current_loop()
         self.new_event = trio.Event
         self.sleep = trio.sleep
+        self.now_s = trio.current_time
 
     @asynccontextmanager
     async def deadline(self, seconds: float | None) -> AsyncIterator[None]:
@@ -108,6 +128,21 @@ class TrioWaiting:
 
     def wake(self) -> None:
         self._scope.cancel()
+
+    @asynccontextmanager
+    async def running(self, work: Work) -> AsyncIterator[None]:
+        import trio
+
+        raised: BaseException | None = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work)
+            try:
+                yield
+            except BaseException as error:  # the nursery would put it into an ExceptionGroup
+                raised = error
+            nursery.cancel_scope.cancel()
+        if raised is not None:
+            raise raised
 
 
 def current_loop() -> object:
@@ -207,6 +242,19 @@ class SharedConnection(Connection):
             self.close_if_aborted()
         self.send()
         self.receive()
+
+    async def exchange(self, timeout_s: float) -> None:
+        """Send, and receive for at most `timeout_s`. For a task that has the connection to itself.
+
+        Raises the reason why the connection ended.
+        """
+        self.send()
+        self.check()
+        try:
+            async with self._waiting.deadline(timeout_s):
+                await self._await_socket()
+        except TimeoutError:
+            self.receive()  # the program may have blocked its event loop meanwhile
 
     def forget(self, number: int) -> None:
         """Close a request whose task no longer waits.
@@ -367,6 +415,48 @@ class Client:
         """
         watch = KeyWatch(patterns, model, snapshot, after)
         return ChangeStream(type(self)(self._paths, self.timeout_s), watch)
+
+    @asynccontextmanager
+    async def mirror(self, prefix: str = "", *, model: str = "default") -> AsyncIterator[Mirror]:
+        """Provide a live, read-only mapping of the keys below `prefix`, such as `flags/`.
+
+        It is filled when the `async with` block begins, and its keys lack the prefix. A task with
+        its own connection keeps it up to date in the block, also across restarts of the daemon.
+        """
+        feed = MirrorFeed(prefix, model, self.timeout_s or TIMEOUT_S)
+        client = type(self)(self._paths, feed.timeout_s)
+        waiting = current_waiting()
+
+        async def connected() -> SharedConnection:
+            connection = await client._connected()
+            feed.begin(connection.conversation)
+            return connection
+
+        async def follow(connection: SharedConnection | None) -> None:
+            try:
+                while True:
+                    try:
+                        connection = connection or await connected()
+                        await connection.exchange(feed.advance(waiting.now_s()))
+                    except ScuttledError as error:
+                        if connection is not None:
+                            connection.abort(error)
+                        connection = None
+                        await waiting.sleep(feed.pause_s(error))
+            finally:
+                feed.problem = CLOSED
+
+        try:
+            first = await connected()
+            wait_s = feed.advance(waiting.now_s())
+            while not feed.is_filled:
+                await first.exchange(wait_s)
+                wait_s = feed.advance(waiting.now_s())
+            async with waiting.running(lambda: follow(first)):
+                yield _TaskMirror(feed)
+        finally:
+            feed.problem = CLOSED
+            client.close()
 
     # -- the connection
 
@@ -554,3 +644,17 @@ class ChangeStream:
         assert self._stream is not None
         part = await self._stream.part()
         self._changes += self._watch.take(part)
+
+
+class _TaskMirror(Mirror):
+    """A mirror that a task keeps up to date."""
+
+    def __init__(self, feed: MirrorFeed) -> None:
+        super().__init__(feed)
+        self._process = os.getpid()
+
+    @property
+    def problem(self) -> str:
+        if self._process != os.getpid():
+            return "the mirror was opened before fork(); its task runs in the parent"
+        return super().problem

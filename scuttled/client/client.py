@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from typing import Any, Self
 
     from scuttled.client import verbs, watching
+    from scuttled.client.mirror_thread import ThreadedMirror
     from scuttled.client.rows import StreamPart
     from scuttled.client.watching import KeyChange, KeyWatch
 else:
@@ -322,6 +323,16 @@ class Client:
         """
         watch = watching.KeyWatch(patterns, model, snapshot, after)
         return ChangeStream(Client.connect([self.path], self.timeout_s), watch)
+
+    def mirror(self, prefix: str = "", *, model: str = "default") -> "ThreadedMirror":
+        """Return a live, read-only mapping of the keys below `prefix`, such as `flags/`.
+
+        It is filled when this returns, and its keys lack the prefix. A thread with its own
+        connection keeps it up to date until it is closed, also across restarts of the daemon.
+        """
+        from scuttled.client.mirror_thread import ThreadedMirror  # slow to import
+
+        return ThreadedMirror(self.path, prefix, model, self.timeout_s or TIMEOUT_S)
 
     def _locked_connection(self) -> BlockingConnection:
         """Return a locked connection for the next request: `with self._locked_connection()`.

@@ -99,3 +99,24 @@ def test_after_a_fork_parent_and_child_get_their_own_answers(shared, model):
         code, out, err = run_program(sys.executable, "-c", program + END, shared.socket, model)
         assert (code, set(out.splitlines())) == (0, said), err
     assert {"before", "child", "parent"} <= shared.state(model).keys()
+
+
+MIRROR = """
+import os, sys
+from scuttled.client import Client
+
+socket, model = sys.argv[1:]
+client = Client.connect([socket])
+flags = client.mirror("flags/", model=model)
+child = os.fork()
+client.set("flags/parent" if child else "flags/child", True, model=model)
+while not (flags.is_current and flags == {"parent": True, "child": True}):
+    os.sched_yield()
+flags.close()
+said = "done"
+"""
+
+
+def test_a_mirror_continues_in_parent_and_child(shared, model):
+    code, out, err = run_program(sys.executable, "-c", MIRROR + END, shared.socket, model)
+    assert (code, out) == (0, "done\ndone\n"), err
