@@ -136,7 +136,7 @@ def test_the_snippets_print_what_their_pages_say(tmp_path, shared):
     code, printed = SNIPPETS["jobs.py"]
     code = code.replace("asyncio.run(main())", "trio.run(main)").replace("asyncio\n", "trio\n")
     runs["jobs.py with trio"] = code, printed
-    runs["README.md"] = SNIPPETS["README.md 0"][0], "10.0.0.2:80\n"
+    runs["README.md"] = SNIPPETS["README.md 0"][0], "switched off\n"
     environ = {**os.environ, "SCUTTLED_SOCKET": shared.socket}
     for name, (code, printed) in runs.items():
         home = tmp_path / name
