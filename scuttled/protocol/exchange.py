@@ -185,8 +185,11 @@ class Exchange:
     @property
     def has_received_all(self) -> bool:
         """True if the peer has sent all that it had of each model, except for what was refused."""
-        sessions = self.sessions.values()
-        return not self.lacks_models and all(s.complete or s.refused for s in sessions)
+        # A peer sends no commit if it learns that this node got everything from another one.
+        return not self.lacks_models and all(
+            session.complete or session.refused or (session.open and not session.lacks_updates())
+            for session in self.sessions.values()
+        )
 
     @property
     def lag(self) -> int:

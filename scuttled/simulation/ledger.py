@@ -53,6 +53,7 @@ EQUAL = "all linked members show the same"
 KEYS = "no write is lost, no deleted value is back, no older value wins"
 SUM = "a counter is the sum of its additions"
 EVENTS = "each event is kept once, and each listener got it once"
+CONFIRMATIONS = "a daemon that has reached no other member confirms nothing"
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import trio
 import trio.testing
 
-from scuttled.errors import UsageError
+from scuttled.errors import TimedOut, UsageError
 from scuttled.simulation import ledger as checks
 from scuttled.simulation.history import Violation
 from scuttled.simulation.ledger import ADDITIONS_MAX, Ledger, View, Write
@@ -356,6 +356,12 @@ class Operator:
                         for daemon in self.daemons
                         if (await daemon.ask("status"))["ahead_ms"]
                     ]
+                if not faults:
+                    faults = [
+                        f"{daemon} has not caught up, although all members are linked"
+                        for daemon in self.daemons
+                        if await _has_caught_up(daemon) is False
+                    ]
             if not faults:
                 break
             if trio.current_time() > began_s + PATIENCE_S:
@@ -366,6 +372,21 @@ class Operator:
         self._wrong_clock = None
         self.ledger.note("all members are linked, and show what they should")
         self.checks.update((checks.EQUAL, checks.KEYS, checks.SUM, checks.EVENTS))
+
+    async def _check_no_confirmation(self, daemon: DaemonMember) -> None:
+        """Raise Violation if a daemon that is cut off since its start vouches for its cluster."""
+        if (has_caught_up := await _has_caught_up(daemon)) is None:
+            return
+        answers = {
+            "that it has caught up": has_caught_up,
+            "that it is synced": "ok" in await daemon.request("wait", synced=True, wait_ms=1),
+            "that all members have its writes": "ok"
+            in await daemon.request("del", model=MAP, keys=[], wait="all", wait_ms=1),
+        }
+        for claim, is_made in answers.items():
+            if is_made:
+                raise Violation(f"{daemon} has reached no other member, but says {claim}")
+        self.checks[checks.CONFIRMATIONS] += 1
 
     async def _unlinked(self) -> list[str]:
         """Return which members are not linked yet, by their own reports, and have them dial."""
@@ -448,10 +469,12 @@ class Operator:
             await self._meanwhile(self.rng.choice((0, COLLECTED_S)))
             await self._look()
             await self._stop(node)
-            with self._cut_off(self._maybe(node, 0.5)):
+            with self._cut_off(isolated := self._maybe(node, 0.5)):
                 await self._start(node, self.daemons)
                 await self._work([node], 4)
                 await trio.sleep(self.rng.choice((0, COLLECTED_S)))
+                if isolated:
+                    await self._check_no_confirmation(node)
 
     async def restarts(self) -> None:
         for _ in range(self.rng.randint(3, 6)):
@@ -604,10 +627,12 @@ class Operator:
 
     async def _come_back(self, daemon: DaemonMember) -> None:
         """Start a daemon whose state went back. Mostly it writes before it meets a peer."""
-        with self._cut_off(self._maybe(daemon, 0.7)):
+        with self._cut_off(isolated := self._maybe(daemon, 0.7)):
             await self._start(daemon, self.daemons)
             await self._work([daemon], 6)
             await trio.sleep(self.rng.choice((0, 0, COLLECTED_S)))
+            if isolated:
+                await self._check_no_confirmation(daemon)
 
     async def backup(self) -> None:
         if self._is_nested:
@@ -695,6 +720,14 @@ class Operator:
                     await trio.sleep(self.rng.choice((0, 1.2, 1.2)))
                     if error and self.rng.random() < 0.6:
                         await self._meanwhile(self.rng.choice((0, COLLECTED_S)))
+
+
+async def _has_caught_up(daemon: DaemonMember) -> bool | None:
+    """Return whether a daemon says that it has caught up. None: an earlier release can't tell."""
+    answer = await daemon.request("wait", caught_up=True, wait_ms=1)
+    if "ok" in answer:
+        return True
+    return False if answer["error"]["code"] == TimedOut.code else None
 
 
 def _read_export(file: Path) -> View:

@@ -6,6 +6,7 @@ import pytest
 
 from scuttled.cli.commands.simulate import run_command
 from scuttled.models.events import Listener
+from scuttled.node.catch_up import CatchUp
 from scuttled.simulation import named_scenarios, scenarios
 from scuttled.simulation.ledger import EXCEPTIONS
 from scuttled.simulation.trial import run_fleet
@@ -72,6 +73,12 @@ def test_a_run_finds_a_cursor_that_repeats_events(monkeypatch):
     violation = run(1, "restarts").violation
     assert "an event is repeated: `emit v" in violation
     assert "--- restarts" in violation
+
+
+def test_a_run_finds_a_daemon_that_confirms_before_it_has_caught_up(monkeypatch):
+    monkeypatch.setattr(CatchUp, "check", lambda self, now: "")
+    violations = (run(seed, "memory").violation or "" for seed in range(1, 6))
+    assert any("has reached no other member, but says" in text for text in violations)
 
 
 def test_the_manual_has_each_scenario_and_each_exception():
