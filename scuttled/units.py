@@ -87,6 +87,12 @@ def counted(count: int, noun: str = "key") -> str:
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
+def natural_key(name: str) -> tuple[list[tuple[str, int, str]], str]:
+    """Return a sort key that orders names as people do: n2 before n10, and in any case."""
+    parts = re.findall(r"([^0-9]*)0*([0-9]*)", name.casefold())
+    return [(text, len(digits), digits) for text, digits in parts], name
+
+
 def format_names(names: Sequence[str]) -> str:
     """Return `a, b, c`, or for many names `a, b, c, d, e and 7 more`."""
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""

@@ -3,7 +3,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from scuttled.errors import UsageError
-from scuttled.units import format_bytes, format_duration, format_names, parse_duration, parse_size
+from scuttled.units import (
+    format_bytes,
+    format_duration,
+    format_names,
+    natural_key,
+    parse_duration,
+    parse_size,
+)
 
 
 @pytest.mark.parametrize(
@@ -47,3 +54,8 @@ def test_a_bad_duration_or_size_is_refused_and_shown():
     for text in ("", "5", "5G", "-1MB", "1iB", "9" * 400 + "GB", "1e9B"):
         with pytest.raises(UsageError, match="is not a size: write it like 500MB or 2GB"):
             parse_size(text)
+
+
+def test_names_are_sorted_by_the_value_of_their_numbers():
+    names = ["", "10.0.0.9", "10.0.0.10", "n", "n0", "n02", "n2", "N3", "n10", "n10a", "web"]
+    assert sorted(reversed(names), key=natural_key) == names
