@@ -16,7 +16,13 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from scuttled.client.rows import LOG_LEVELS
-from scuttled.config.address import HTTP_PORT, check_no_invitation, parse_address, parse_peer
+from scuttled.config.address import (
+    HTTP_PORT,
+    METRICS_PORT,
+    check_no_invitation,
+    parse_address,
+    parse_peer,
+)
 from scuttled.errors import UsageError, did_you_mean
 from scuttled.printable import one_line
 from scuttled.units import parse_duration, parse_size
@@ -429,6 +435,10 @@ def _read_http(value: object) -> str:
     return str(parse_address(read_text(value), HTTP_PORT))
 
 
+def _read_metrics(value: object) -> str:
+    return str(parse_address(read_text(value), METRICS_PORT))
+
+
 def _read_bridge(value: object) -> str:
     text = read_text(value)
     address, _, model = text.partition("=")
@@ -552,6 +562,9 @@ class Config:
     verify_names: bool = _setting("tls.verify_names", SWITCH, False)
     http: tuple[str, ...] = _setting(
         "http.listen", _list(_read_http, f'["127.0.0.1:{HTTP_PORT}"]'), []
+    )
+    http_metrics: tuple[str, ...] = _setting(
+        "http.metrics", _list(_read_metrics, f'["0.0.0.0:{METRICS_PORT}"]'), []
     )
     http_write: bool = _setting("http.write", SWITCH, False)
     http_hosts: tuple[str, ...] = _setting("http.hosts", HOSTS, [])

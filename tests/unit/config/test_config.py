@@ -101,6 +101,7 @@ GIVEN = {  # by option: its text, and the value
     "sign": ("true", True),
     "trust": ("00112233445566ff", ("00112233445566ff",)),
     "http": ("127.0.0.1,[::1]:80", ("127.0.0.1:7961", "[::1]:80")),
+    "http_metrics": ("10.0.0.5", ("10.0.0.5:7962",)),
     "http_write": ("on", True),
     "http_hosts": ("web1,web1.example", ("web1", "web1.example")),
     "http_token": ("/token", "/token"),
