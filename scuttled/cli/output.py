@@ -145,18 +145,20 @@ def table(
     """Return aligned text with a header. Cells are escaped.
 
     If it is wider than `columns`, columns with nothing but "-" are left out, and then the widest
-    cells are cut with …. `notes` are lines below each row, wrapped and not cut.
+    cells are cut with …. An ADDRESS keeps its port. `notes` are lines below each row, wrapped
+    and not cut.
 
     `styles` maps the exact text of a cell to its colour (SGR numbers). None means no colour, also
     in the header.
     """
     from scuttled.cli.formatting import escape
 
-    def prepare(cell: bytes | str) -> str:
+    def prepare(title: str, cell: bytes | str) -> str:
         # Cut at once, since it takes long to measure values of many thousand characters.
-        return escape(cell) if columns is None else cut(escape(cell), columns)
+        shorten = _cut_address if title == "ADDRESS" else cut
+        return escape(cell) if columns is None else shorten(escape(cell), columns)
 
-    escaped = [[prepare(cell) for cell in row] for row in [header, *rows]]
+    escaped = [[*map(prepare, header, row)] for row in [header, *rows]]
     widths = [max(map(display_width, cells)) for cells in zip(*escaped, strict=True)]
     if columns is not None:
         if rows and _row_width(widths) > columns:
@@ -165,6 +167,10 @@ def table(
             widths = list(compress(widths, has_content))
         while _row_width(widths) > columns and max(widths) > _CELL_WIDTH_MIN:
             widths[widths.index(max(widths))] -= 1
+        if "ADDRESS" in escaped[0]:
+            at = escaped[0].index("ADDRESS")
+            for row in escaped:
+                row[at] = _cut_address(row[at], widths[at])
     lines = []
     for number, row in enumerate(escaped):
         cells = [pad(cell, size) for cell, size in zip(row, widths, strict=True)]
@@ -181,6 +187,21 @@ def table(
 
 def _row_width(widths: Sequence[int]) -> int:
     return sum(widths) + _GAP * (len(widths) - 1)
+
+
+def fits(rows: Sequence[Sequence[str]], columns: int | None) -> bool:
+    """Return True if a table of these rows, with its header, needs at most `columns` columns."""
+    widths = [max(map(display_width, cells)) for cells in zip(*rows, strict=True)]
+    return columns is None or _row_width(widths) <= columns
+
+
+def _cut_address(cell: str, size: int) -> str:
+    """Fit `host:port (remark)` into `size` columns. The remark is cut first, then the host."""
+    address = cell.partition(" ")[0]
+    host, colon, port = address.rpartition(":")
+    if not (colon and port.isdigit()) or display_width(address) < size:
+        return cut(cell, size)
+    return f"{cut(host, size - len(port) - 1)}:{port}"
 
 
 def pad(cell: str, size: int) -> str:

@@ -14,8 +14,10 @@ from scuttled.node.node import Node
 from scuttled.replica.signatures import id_of_key
 from scuttled.replica.update import Instant, NodeId
 from scuttled.replica.version_vector import Clock
-from scuttled.units import format_duration, format_names
+from scuttled.units import format_duration, format_names, natural_key
 from scuttled.version import __version__
+
+ABSENT_MAX = 100  # rows of members that are not up, in the answer to `status`
 
 
 class Survey:
@@ -70,7 +72,7 @@ def member_rows(node: Node, survey: Survey, wall_ms: int) -> list[dict[str, Any]
             "reachable": bool(node.addresses.best),
         }
     ]
-    for member in sorted(node.members.known.values(), key=lambda member: member.name):
+    for member in sorted(node.members.known.values(), key=lambda member: natural_key(member.name)):
         if member.node_id != node.author.node_id:
             behind = _behind(node, survey, member)
             rows.append(
@@ -98,6 +100,14 @@ class Headcount(NamedTuple):
     up: int
     silent: list[str]  # names of members that are down, and were not shut down on purpose
     summary: str  # such as `2 of 3 machines up; db1 silent for 20s`
+    absent: list[Member]  # all that are not up, the silent ones first
+
+
+class _Absence(NamedTuple):
+    member: Member
+    name: str
+    is_expected: bool
+    message: str
 
 
 def headcount(node: Node, wall_ms: int) -> Headcount:
@@ -109,7 +119,7 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
     members = node.members
     known = members.count(wall_ms)
     candidates = {*members.verdicts, *members.stopped} if node.links else set(members.known)
-    missing: list[tuple[bool, str, str]] = []  # (the absence is expected, name, message)
+    missing: list[_Absence] = []
     for node_id in candidates - {members.author.node_id}:
         member = members.known.get(node_id)
         state = "" if member is None else state_of(node, member, wall_ms)
@@ -127,14 +137,32 @@ def headcount(node: Node, wall_ms: int) -> Headcount:
             message = f"{name} {'away' if state == 'away' else 'silent'} for {age}"
         else:
             message = f"{name} not reached yet"
-        missing.append((state != "silent", name, message))
-    missing.sort()
+        missing.append(_Absence(member, name, state != "silent", message))
+    missing.sort(key=lambda each: (each.is_expected, natural_key(each.name), each.member.node_id))
     up = known - len(missing)
-    silent = [name for is_expected, name, _ in missing if not is_expected]
+    silent = [each.name for each in missing if not each.is_expected]
     message = f"{up:,} of {known:,} machines up"
     if missing:
-        message += f"; {format_names([text for _, _, text in missing])}"
-    return Headcount(known, up, silent, message)
+        message += f"; {format_names([each.message for each in missing])}"
+    return Headcount(known, up, silent, message, [each.member for each in missing])
+
+
+def absent_rows(node: Node, count: Headcount, wall_ms: int) -> list[dict[str, Any]]:
+    """Return rows for the first ABSENT_MAX members that are not up."""
+    rows = []
+    for member in count.absent[:ABSENT_MAX]:
+        state = state_of(node, member, wall_ms)
+        rows.append(
+            {
+                "node": member.node_id.hex(),
+                "name": member.name,
+                "addresses": list(member.addresses),
+                "state": "unreached" if state == "seen" else state,
+                "seen_ms": _down_since_ms(node, member),
+                "version": member.version,
+            }
+        )
+    return rows
 
 
 def has_successor(node: Node, member: Member) -> bool:
@@ -189,7 +217,7 @@ def _invited_rows(node: Node, shown: set[str]) -> list[dict[str, Any]]:
                 "reachable": False,
             }
         )
-    return sorted(rows, key=lambda row: str(row["name"]))
+    return sorted(rows, key=lambda row: natural_key(row["name"]))
 
 
 def state_of(node: Node, member: Member, wall_ms: int) -> str:

@@ -1,6 +1,7 @@
 """Commands about other nodes: `peers`, `ping`, `members`, `forget`, `expel` and `verify`."""
 
 import time
+from collections.abc import Callable
 from typing import Any
 
 from scuttled.cli import output
@@ -9,15 +10,19 @@ from scuttled.cli.settings import Settings
 from scuttled.client.client import Client
 from scuttled.client.json_form import rfc3339
 from scuttled.errors import Refused, TimedOut
-from scuttled.units import format_duration
+from scuttled.units import format_duration, natural_key
 
 # SGR parameters of the colour of each state, of peers, members and comparisons.
 STYLES = {
     **dict.fromkeys(("up", "full", "npm", "seen", "same"), "32"),
     **dict.fromkeys(("connecting", "never", "npm-gone", "stopped", "away", "behind"), "33"),
     **dict.fromkeys(("refused", "down", "npm-down", "silent", "forgotten", "differs"), "31"),
+    "unreached": "33",  # only in `status`
     "expelled": "31",  # only reported by older daemons
 }
+_SHORT_ID_CHARS = 8  # of a node id in a narrow table; commands accept the beginning of an id
+
+Cells = dict[str, Callable[[dict[str, Any]], str]]  # by the title of the column
 
 
 # --- cells of tables about peers and members, also for `top` ---
@@ -64,6 +69,29 @@ def peer_notes(peer: dict[str, Any]) -> list[tuple[str, str]]:
     return [(label, text) for label, text in notes if text]
 
 
+def _field_cell(name: str) -> Callable[[dict[str, Any]], str]:
+    return lambda row: row.get(name) or "-"
+
+
+def _by_name(row: dict[str, Any]) -> tuple[bool, object]:
+    """Return the sort key of a peer or member: this node first, then the others by name."""
+    return row["state"] != "self", natural_key(row.get("name") or "")
+
+
+def _fits(cells: Cells, rows: list[dict[str, Any]]) -> bool:
+    texts = [[cell(row) for cell in cells.values()] for row in rows]
+    return output.fits([[*cells], *texts], output.width())
+
+
+def _narrowed(cells: Cells, rows: list[dict[str, Any]], *spare: str) -> Cells:
+    """Leave out the `spare` columns one by one, until names and addresses fit the terminal."""
+    for title in spare:
+        if _fits(cells, rows):
+            break
+        cells = {other: cell for other, cell in cells.items() if other != title}
+    return cells
+
+
 # --- commands ---
 
 
@@ -89,17 +117,21 @@ def peers(settings: Settings) -> None:
 
 def show_peers(settings: Settings, rows: list[dict[str, Any]]) -> None:
     """Write peers. A table also has the reasons and hints of those that are not up."""
+    cells: Cells = {
+        "NODE": lambda peer: settings.label(peer.get("name"), peer.get("node")),
+        "ADDRESS": address_cell,
+        "STATE": _field_cell("state"),
+        "RTT": rtt_cell,
+        "LAG": lag_cell,
+        "SEEN": seen_cell,
+        "VERSION": _field_cell("version"),
+    }
+    if settings.form == "table":
+        rows = sorted(rows, key=_by_name)
+        cells = _narrowed(cells, rows, "VERSION")
     settings.show(
         rows,
-        {
-            "NODE": lambda peer: settings.label(peer.get("name"), peer.get("node")),
-            "ADDRESS": address_cell,
-            "STATE": "state",
-            "RTT": rtt_cell,
-            "LAG": lag_cell,
-            "SEEN": seen_cell,
-            "VERSION": "version",
-        },
+        cells,
         "name node address state rtt_ms lag lag_ms seen_ms version reason hint configured"
         " reachable",
         fields=lambda p: {**p, "seen": rfc3339(p["seen_ms"])} if p.get("seen_ms") else p,
@@ -155,28 +187,36 @@ def members(settings: Settings) -> None:
     STATE is self, up (linked with this node), seen (alive and linked with others), stopped (shut
     down on purpose), away (down, such as a sleeping laptop), silent (down for another reason),
     forgotten (down for so long that deletions no longer wait for it), or invited (its key may join,
-    but it never did). LAG is how many of this node's updates it does not have on disk. In a pipe:
-    lines of NAME NODE STATE LAG SEEN_MS LIFE ADDRESS VERSION KEY INVITED_BY REACHABLE. The last one
-    is true once a node has dialled it at its ADDRESS, which is impossible behind NAT. Unknown
-    values are "-".
+    but it never did). LAG is how many of this node's updates it does not have on disk. A narrow
+    terminal gets shorter ids and fewer columns. In a pipe: lines of NAME NODE STATE LAG SEEN_MS
+    LIFE ADDRESS VERSION KEY INVITED_BY REACHABLE. The last one is true once a node has dialled it
+    at its ADDRESS, which is impossible behind NAT. Unknown values are "-".
 
     Examples:
         scuttled members
         scuttled members -j
     """
-
+    rows = settings.request("members")["members"]
+    cells: Cells = {
+        "NAME": _field_cell("name"),
+        "NODE": _field_cell("node"),
+        "STATE": _field_cell("state"),
+        "LAG": lag_cell,
+        "SEEN": seen_cell,
+        "ADDRESS": address_cell,
+        "VERSION": _field_cell("version"),
+        "INVITED BY": _field_cell("invited_by"),
+    }
+    if settings.form == "table":
+        rows.sort(key=_by_name)
+        if not any(member.get("invited_by") for member in rows):
+            cells = _narrowed(cells, rows, "INVITED BY")
+        if not _fits(cells, rows):
+            cells["NODE"] = lambda member: member["node"][:_SHORT_ID_CHARS]
+        cells = _narrowed(cells, rows, "INVITED BY", "VERSION")
     settings.show(
-        settings.request("members")["members"],
-        {
-            "NAME": "name",
-            "NODE": "node",
-            "STATE": "state",
-            "LAG": lag_cell,
-            "SEEN": seen_cell,
-            "ADDRESS": address_cell,
-            "VERSION": "version",
-            "INVITED BY": "invited_by",
-        },
+        rows,
+        cells,
         "name node state lag seen_ms life address version key invited_by reachable",
         fields=lambda m: {**m, "seen": m["seen_ms"] and rfc3339(m["seen_ms"])},
         unknown="-",
@@ -265,9 +305,9 @@ def verify(
     def describe(*states: str) -> str:
         """Return the models and peers of the findings with one of `states`, as text."""
         pairs = {f"{f['model']} with {f['name']}" for f in findings if f["state"] in states}
-        return ", ".join(sorted(pairs))
+        return ", ".join(sorted(pairs, key=natural_key))
 
-    findings.sort(key=lambda finding: (finding["model"], finding["name"]))
+    findings.sort(key=lambda finding: (finding["model"], natural_key(finding["name"])))
     settings.show(
         findings,
         {"MODEL": "model", "PEER": "name", "STATE": "state", "KEYS": keys_cell},

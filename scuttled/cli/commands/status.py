@@ -14,6 +14,7 @@ from scuttled.units import counted, format_bytes, format_duration
 from scuttled.version import __version__
 
 _SKEW_WARNING_MS = 500  # the daemon uses the same threshold
+_ABSENT_MAX = 20  # members that are not up, in the table
 
 
 @command("status")
@@ -21,6 +22,8 @@ def status(
     settings: Settings, check: bool = option("--check", "Exit with 1 if something is wrong.")
 ) -> None:
     """Show node, models, links, rates and storage. -q shows nothing, for use with --check.
+
+    The table has the peers of this node, and the members that are not up.
 
     Examples:
         scuttled status
@@ -43,7 +46,9 @@ def status(
             output.write(output.hanging(f"{label:<9}", message, 9))
         if answer["links"]:
             output.write("\n")
-            show_peers(settings, answer["links"])
+            show_peers(settings, machine_rows(answer))
+        if (more := _unlisted_count(answer)) > 0:
+            output.line(f"and {more:,} more that are not up: scuttled members")
     if check and not answer["healthy"]:
         if settings.quiet:
             raise Exit(Refused.code)
@@ -55,6 +60,29 @@ def status(
         raise Refused(f"{_label(answer)} is degraded: {message}", hint=hints[0] if hints else "")
 
 
+def machine_rows(status: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the rows of `peers`, and of the members that are not up, each machine once."""
+    rows = [dict(link) for link in status["links"]]
+    for member in status.get("absent", [])[:_ABSENT_MAX]:  # older daemons do not list them
+        # Only the address is known of a peer that has not answered since the daemon started.
+        dialled = [
+            row
+            for row in rows
+            if row["node"] == member["node"]
+            or (not row["node"] and row["address"] in member["addresses"])
+        ]
+        for row in dialled:
+            row |= {name: value for name, value in member.items() if not row.get(name)}
+        if not dialled:
+            rows.append({**member, "address": next(iter(member["addresses"]), "")})
+    return rows
+
+
+def _unlisted_count(status: dict[str, Any]) -> int:
+    """Return how many members are not up, beyond those that `machine_rows` adds."""
+    return status["members"] - status["members_up"] - _ABSENT_MAX if "absent" in status else 0
+
+
 def _label(status: dict[str, Any]) -> str:
     return str(status["name"] or status["node"])
 
@@ -62,6 +90,8 @@ def _label(status: dict[str, Any]) -> str:
 def headlines(status: dict[str, Any]) -> list[str]:
     """Return how many machines of the cluster are up, and the state of this node."""
     verdict = "healthy" if status["healthy"] else "degraded"
+    if not status.get("caught_up", True):
+        verdict += ", not caught up"
     peers = f"{status['peers_up']} of {status['peers_configured']} peers up"
     node = f"{_label(status)} ({status['node']})  {verdict}, {peers}"
     # Older daemons have no summary.

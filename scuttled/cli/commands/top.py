@@ -123,8 +123,9 @@ def _format_line(settings: Settings, status: dict[str, Any]) -> str:
     names = ("name", "node", "healthy", "peers_up", "peers_configured", "members", "keys")
     fields = {name: status[name] for name in (*names, "rate_in", "rate_out")}
     fields |= {"lag": lag, "problems": status["problems"]}
-    # Older daemons have no summary of all members.
-    fields |= {name: status.get(name) for name in ("members_up", "members_silent", "summary")}
+    # Older daemons lack these.
+    newer = ("members_up", "members_silent", "summary", "caught_up")
+    fields |= {name: status.get(name) for name in newer}
     if settings.json:
         return output.json_line({"time": rfc3339(now_ms), "time_ms": now_ms, **fields})
     fields["problems"] = "; ".join(fields["problems"])

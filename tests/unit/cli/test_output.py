@@ -95,3 +95,15 @@ def test_a_progress_bar_is_shown_only_on_a_terminal_after_a_while(monkeypatch):
 
 def test_json_escapes_an_invisible_character_above_u_ffff_as_a_surrogate_pair():
     assert formatting.json_safe('"\U000e0041"') == r'"\udb40\udc41"'
+
+
+@pytest.mark.parametrize(
+    ("address", "shown"),
+    [
+        ("[2001:db8:85a3::8a2e:370:7334]:7960", "[2001:db8:85a3…:7960"),
+        ("10.0.0.1:7960 (db1.example.com)", "10.0.0.1:7960 (db1.…"),
+        ("192.168.100.117:7960 (db1)", "192.168.100.117:7960"),
+    ],
+)
+def test_an_address_that_is_cut_keeps_its_port(address, shown):
+    assert output.table(["ADDRESS"], [[address]], columns=20).splitlines()[1] == shown
