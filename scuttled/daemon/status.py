@@ -15,7 +15,7 @@ from scuttled.config.address import is_loopback, parse_address
 from scuttled.config.settings import Config
 from scuttled.control.backpressure import Backpressure
 from scuttled.control.daemon_operations import model_rows
-from scuttled.control.member_rows import headcount
+from scuttled.control.member_rows import absent_rows, headcount
 from scuttled.control.server import Control
 from scuttled.environment import Environment
 from scuttled.gossip.dialer import INVITATION_HINT, REFUSAL_HINTS
@@ -475,6 +475,7 @@ class Status:
             "members": count.known,
             "members_up": count.up,
             "members_silent": len(count.silent),
+            "absent": absent_rows(node, count, now.wall_ms),
             "deleted": waiting_deletions(node, now.wall_ms),
             "resets": list(map(_report_row, node.replaced.resets)),
             "resets_count": node.replaced.resets_count,
