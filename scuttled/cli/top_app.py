@@ -13,6 +13,7 @@ Text from other users and nodes is escaped here.
 """
 
 import asyncio
+import re
 import select
 import signal
 import sys
@@ -21,9 +22,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
-from textwrap import wrap
+from textwrap import TextWrapper
 
-from rich.cells import chop_cells
+from rich.cells import cell_len, chop_cells
 from rich.segment import Segment
 from rich.style import Style
 from textual.app import App, ComposeResult
@@ -64,6 +65,7 @@ _WIDE = 110  # from this number of columns on, all columns of a list are shown
 _ROWS_AROUND = 100  # rows above and below the screen that also count for the column widths
 _PROBLEMS_MAX = 3  # most lines about problems in the header
 _PROBLEMS_MAX_TALL = 8
+_CLOCK_WIDTH = len("  10:02:11")  # at the end of the first line
 _TEXT_WIDTH_MIN = 20  # text is never wrapped narrower; a narrower terminal cuts it
 
 PLAIN = Style()
@@ -123,10 +125,23 @@ def folded(facts: Facts, width: int) -> list[str]:
     for label, text in facts:
         prefix = output.pad(label, indent)
         for text_line in printable(text).expandtabs().split("\n"):
-            for piece in chop_cells(text_line, max(width - indent, _TEXT_WIDTH_MIN)) or [""]:
+            for piece in _break_at_words(text_line, max(width - indent, _TEXT_WIDTH_MIN)):
                 lines.append(prefix + piece)
                 prefix = " " * indent
     return lines
+
+
+def _break_at_words(text: str, width: int) -> list[str]:
+    """Split a line after spaces. Only a word that is wider than `width` is broken."""
+    pieces = [""]
+    for word in re.findall(r"[^ ]+ ?| ", text):
+        if cell_len(pieces[-1] + word) <= width:
+            pieces[-1] += word
+        elif cell_len(word.rstrip(" ")) <= width:
+            pieces += chop_cells(word, width)
+        else:
+            pieces[-1:] = chop_cells(pieces[-1] + word, width)
+    return pieces
 
 
 class Canvas(Widget):
@@ -205,17 +220,32 @@ def rate_line(rates: Mapping[str, Sequence[float]], width: int) -> str:
     )
 
 
-def problem_lines(status: Fields, width: int, limit: int) -> list[str]:
-    """Return the problems with their hints in at most `limit` lines. A cut is marked."""
-    lines = []
-    for problem in diagnoses(status):
-        hint = f"  hint: {problem['hint']}" if problem["hint"] else ""
-        text = one_line(problem["words"] + hint)
-        lines += wrap(text, max(width, _TEXT_WIDTH_MIN), subsequent_indent="    ")
+def _fits_first_line(text: str, width: int) -> bool:
+    return output.display_width(text) <= width - _CLOCK_WIDTH
+
+
+def problem_lines(status: Fields, width: int, limit: int) -> tuple[list[str], list[Fields]]:
+    """Return the problems with their hints in at most `limit` lines, and those that are whole.
+
+    A cut is marked. Of a problem that the first line of the screen shows, only the hint is added.
+    """
+    summary = status.get("summary", "")
+    is_above = _fits_first_line(summary, width)
+    wrapper = TextWrapper(
+        max(width, _TEXT_WIDTH_MIN), subsequent_indent="    ", break_on_hyphens=False
+    )
+    lines: list[str] = []
+    ends = []
+    for problem in sorted(diagnoses(status), key=lambda problem: problem["words"] != summary):
+        words = "" if is_above and problem["words"] == summary else problem["words"]
+        hint = f"hint: {problem['hint']}" if problem["hint"] else ""
+        lines += wrapper.wrap(one_line("  ".join(filter(None, (words, hint)))))
+        ends.append((len(lines), problem))
     if len(lines) <= limit:
-        return lines
+        return lines, [problem for _, problem in ends]
     more = "…  (i: all)"
-    return [*lines[: limit - 1], output.cut(lines[limit - 1], width - len(more)).rstrip("…") + more]
+    last = output.cut(lines[limit - 1], width - len(more)).rstrip("…") + more
+    return [*lines[: limit - 1], last], [problem for end, problem in ends if end < limit]
 
 
 # --- the app ---
@@ -342,6 +372,9 @@ class TopApp(App[int]):
         # The time shows that the screen is alive.
         now = clock_time(int(time.time() * 1000)).partition(".")[0]
         right = f"  PAUSED  {now}" if self._is_paused else f"  {now}"
+        if first in status.get("problems", ()) and not _fits_first_line(first, width):
+            # The whole summary follows, as one of the problems.
+            first = f"{status['members_up']:,} of {status['members']:,} machines up"
         left = output.pad(one_line(first), max(width - len(right), 0))
         lines = [Strip([Segment(left, style), Segment(right)])]
         lines += [line(one_line(message), width, style) for message in more]
@@ -349,7 +382,8 @@ class TopApp(App[int]):
             lines.append(line(one_line(outage), width, RED))
         elif status:
             limit = _PROBLEMS_MAX_TALL if is_tall else _PROBLEMS_MAX
-            lines += [line(text, width, RED) for text in problem_lines(status, width, limit)]
+            texts, self._members.in_header = problem_lines(status, width, limit)
+            lines += [line(text, width, RED) for text in texts]
         if status:
             style = DIM if outage else PLAIN
             lines.append(line(facts_line(status), width, style))
@@ -374,7 +408,7 @@ class TopApp(App[int]):
         rows = top_list.rows
         page = top_list.page = max(height - 1, 1)
         # The number of the first line of each row: some have a second one with their notes.
-        starts = [0, *accumulate(1 + bool(row.notes) for row in rows)]
+        starts = [0, *accumulate(1 + row.has_note_line for row in rows)]
         if rows:  # scroll until the row with the cursor is visible
             cursor = top_list.cursor_index
             top_list.top = min(top_list.top, starts[cursor], max(starts[-1] - page, 0))
@@ -391,7 +425,7 @@ class TopApp(App[int]):
             if top_list is self._active and index == top_list.cursor_index:
                 style += SELECTED
             strips.append(line(table[1 + index - begin], width, style))
-            if row.notes:
+            if row.has_note_line:
                 strips.append(line(f"    {escape(row.note)}", width, style))
         if not rows:
             strips.append(line(escape(top_list.empty_message()), width, DIM))

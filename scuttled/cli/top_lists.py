@@ -27,7 +27,7 @@ from scuttled.client.json_form import parse_json, revision
 from scuttled.client.patterns import escaped
 from scuttled.client.rows import ChangeRow, CountRow, LogRow
 from scuttled.errors import Refused, ScuttledError
-from scuttled.units import counted, format_bytes, format_duration
+from scuttled.units import counted, format_bytes, format_duration, natural_key
 
 Fields = dict[str, Any]
 Facts = list[tuple[str, str]]  # labels with their texts, which are neither cut nor escaped yet
@@ -101,6 +101,11 @@ class TopRow(NamedTuple):
     sort_keys: Mapping[int, float] = {}
     urgency: Urgency = Urgency.OK
     notes: tuple[tuple[str, str], ...] = ()  # reason and hint, shown in a line below the row
+    is_in_header: bool = False  # the header of the screen has the notes, so that line is left out
+
+    @property
+    def has_note_line(self) -> bool:
+        return bool(self.notes) and not self.is_in_header
 
     @property
     def note(self) -> str:
@@ -189,11 +194,7 @@ class TopList:
             self._unfiltered = [*self.read()]
         rows = [row for row in self._unfiltered if self.matches(row)]
         if not self.is_timeline:
-            column = self.column
-            rows.sort(
-                key=lambda row: row.sort_keys.get(column, row.cells[column].casefold()),
-                reverse=self.is_reversed,
-            )
+            rows.sort(key=self.sort_key, reverse=self.is_reversed)
             rows.sort(key=lambda row: row.urgency)
         self.rows = rows
         if self.is_timeline and self._is_at_end:
@@ -204,6 +205,10 @@ class TopList:
         self.cursor_index = max(min(self.cursor_index, len(rows) - 1), 0)
         if self.is_loaded:  # otherwise the wanted row may still arrive
             self._cursor_name = rows[self.cursor_index].name if self.cursor_index else ""
+
+    def sort_key(self, row: TopRow) -> Any:
+        """Return what a row is sorted by, in the chosen column."""
+        return row.sort_keys.get(self.column, row.cells[self.column].casefold())
 
     def matches(self, row: TopRow) -> bool:
         """Return True if a cell or note of the row contains the text of `search`, in any case."""
@@ -224,8 +229,8 @@ class TopList:
 # --- the cluster ---
 
 _PEER_URGENCY = {
-    **dict.fromkeys(("down", "refused", "npm-down"), Urgency.ERROR),
-    **dict.fromkeys(("silent", "away", "stopped", "never"), Urgency.WARNING),
+    **dict.fromkeys(("down", "refused", "npm-down", "silent"), Urgency.ERROR),
+    **dict.fromkeys(("away", "stopped", "never"), Urgency.WARNING),
     **dict.fromkeys(("connecting", "npm-gone"), Urgency.WARNING),
     **dict.fromkeys(("invited", "forgotten", "expelled"), Urgency.INACTIVE),
 }
@@ -244,6 +249,10 @@ class Members(TopList):
     header = ("NAME", "STATE", "RTT", "LAG", "SEEN", "ADDRESS", "VERSION", "NODE")
     narrow_columns = 6
     members: Sequence[Fields] = ()
+    in_header: Sequence[Fields] = ()  # the problems that the header of the screen shows in full
+
+    def sort_key(self, row: TopRow) -> Any:
+        return row.sort_keys.get(self.column, natural_key(row.cells[self.column]))
 
     async def follow(self) -> None:
         while True:
@@ -255,7 +264,12 @@ class Members(TopList):
 
     def read(self) -> Iterable[TopRow]:
         diagnoses = self.feed.status.get("diagnoses", ())
-        problems = {problem["about"]: problem for problem in diagnoses if problem["about"]}
+        # The state of a row and the summary already say that a member is silent.
+        problems = {
+            problem["about"]: problem
+            for problem in diagnoses
+            if problem["about"] and problem.get("code") != "silent"
+        }
         members = self._with_links()
         name_counts = Counter(member["name"] for member in members if member["name"])
         for member in members:
@@ -265,7 +279,8 @@ class Members(TopList):
             default = Urgency.WARNING if is_mute or is_late else Urgency.OK
             urgency = _PEER_URGENCY.get(state, default)
             notes = peer_notes(member)
-            problem = problems.get(name) or problems.get(address)
+            labels = (name, address, member.get("configured"))
+            problem = next((problems[label] for label in labels if label in problems), None)
             if problem is not None and urgency != Urgency.INACTIVE:
                 urgency = Urgency.ERROR
                 notes = notes or peer_notes({"reason": problem["words"], "hint": problem["hint"]})
@@ -290,6 +305,7 @@ class Members(TopList):
                 },
                 urgency=urgency,
                 notes=tuple(notes),
+                is_in_header=problem in self.in_header,
             )
 
     def _with_links(self) -> list[Fields]:
@@ -306,7 +322,7 @@ class Members(TopList):
         for member in self.members:
             state = member["state"]
             link = links.pop(member["node"], None) or links.pop(member["address"] or None, None)
-            if link is None:
+            if link is None or link["state"] == "full":  # that one has no link, and needs none
                 newer = {"state": "seen" if state == "up" else state}
             else:
                 newer = {name: value for name, value in link.items() if value not in (None, "")}

@@ -20,9 +20,10 @@ def test_the_screen_outlives_its_daemon_and_shows_peers_that_died_first(fleet):
         text = await view.shows("healthy, 1 of 1 peers up", "b     up")
         assert text.index("a     self") < text.index("b     up")
         b.kill9()
-        text = await view.shows("degraded", "why: ", "b     ")
+        text = await view.shows("degraded", "is down", "b     silent")
         rows = text.partition("NAME")[2]
-        assert rows.index("\nb ") < rows.index("why: ") < rows.index("\na ")
+        assert rows.index("\nb ") < rows.index("\na ")
+        assert "why: " not in rows, "the header has the reason"
         b.start()
         await view.shows("healthy, 1 of 1 peers up", "b     up")
         await view.press("5")

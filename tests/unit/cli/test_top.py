@@ -50,12 +50,12 @@ def test_rows_with_problems_come_first_in_any_order():
         member("g", "silent"),  # which was down before this node began
     ]
     shown.update()
-    assert [row.cells[0] for row in shown.rows] == ["e", "f", "d", "g", "h", "a", "b", "c"]
-    states = "up refused up silent seen self seen expelled"
+    assert [row.cells[0] for row in shown.rows] == ["e", "f", "g", "d", "h", "a", "b", "c"]
+    states = "up refused silent up seen self seen expelled"
     assert [row.cells[1] for row in shown.rows] == states.split()
     notes = [row.note for row in shown.rows[:2]]
     assert notes == ["why: its clock  hint: NTP", "why: not invited"]
-    assert shown.rows[2].cells[3] == "9 (5s)"
+    assert shown.rows[3].cells[3] == "9 (5s)"
     assert shown.rows[-1].urgency == Urgency.INACTIVE
     shown.column, shown.is_reversed = 2, True
     shown.update()
@@ -129,10 +129,35 @@ def test_a_sparkline_is_scaled_to_its_largest_value():
 def test_the_last_line_says_that_there_are_more_problems():
     problems = [{"words": f"peer {name} is down", "hint": "look"} for name in "abc"]
     status = {"diagnoses": problems, "problems": []}
-    assert problem_lines(status, 80, 3) == [f"peer {name} is down  hint: look" for name in "abc"]
-    *_, last = problem_lines(status, 80, 2)
+    lines = [f"peer {name} is down  hint: look" for name in "abc"]
+    assert problem_lines(status, 80, 3) == (lines, problems)
+    (_, last), whole = problem_lines(status, 80, 2)
     assert last == "peer b is down  hint: look…  (i: all)"
-    assert all(len(line) <= 20 for line in problem_lines(status, 20, 2))
+    assert whole == problems[:1]
+    assert all(len(line) <= 20 for line in problem_lines(status, 20, 2)[0])
+
+
+def test_details_break_between_words():
+    text = "show another list; Tab: switch between two lists, as the whole help says"
+    for width in range(22, 80):
+        assert [
+            word for line in folded([("", text)], width) for word in line.split()
+        ] == text.split()
+
+
+def test_a_peer_with_enough_links_is_shown_like_any_other_member():
+    link = member("seed", "full", reason="seed has enough links", seen_ms=1)
+    shown = Members(SimpleNamespace(status={"links": [link]}))
+    shown.members = [member("seed", "seen")]
+    shown.update()
+    assert [(row.cells[4], row.notes) for row in shown.rows] == [("now", ())]
+
+
+def test_members_are_sorted_naturally():
+    shown = Members(SimpleNamespace(status={"links": []}))
+    shown.members = [member(name, "seen") for name in ("n10", "N3", "n2")]
+    shown.update()
+    assert [row.cells[0] for row in shown.rows] == ["n2", "N3", "n10"]
 
 
 STATUS = {
@@ -140,6 +165,33 @@ STATUS = {
     **{"peers_up": 0, "peers_configured": 0, "members": 1, "keys": 0, "uptime_s": 5.0},
     **{"rate_in": 0.0, "rate_out": 0.0},
 }
+
+
+@pytest.mark.parametrize("more", ["", ", " + "and a long list " * 3])
+def test_the_screen_shows_each_problem_once(daemon, more):
+    summary = f"2 of 3 machines up; db1 silent for 9s{more}"
+    problems = [
+        {
+            "code": "peer",
+            "words": "peer is down: refused",
+            "hint": "",
+            "about": "db1:7960",
+        },
+        {"code": "silent", "words": summary, "hint": "" if more else "forget it", "about": "db1"},
+    ]
+    fields = {"summary": summary, "members": 3, "members_up": 2, "healthy": False}
+    fields |= {"diagnoses": problems, "problems": [problem["words"] for problem in problems]}
+    daemon.answers["status"] = ok(
+        **STATUS | fields | {"links": [member("db1", "down", reason="refused")]}
+    )
+    daemon.answers["members"] = ok(members=[member("db1", "silent")])
+
+    async def scene(view):
+        text = await view.shows("db1   silent")
+        assert [text.count(words) for words in ("silent for", "refused")] == [1, 1]
+        assert text.count("forget it") == (not more)
+
+    look(daemon.path, scene)
 
 
 def test_lists_do_not_change_while_the_screen_is_paused(daemon):
