@@ -11,6 +11,9 @@ one transaction. So if the caller or the daemon is killed, either all is written
 It fails if `held` differs from the number of earlier requests, as when some were lost with another
 connection. Without `held`, it fails if one of them has failed.
 
+In a dry run, the answer to each held `load` of a map names the keys that it would write. So no
+answer is larger than its request, however many keys there are.
+
 Whether a key is written depends on its current value on this node. No other write can happen
 between this check and the write.
 """
@@ -50,6 +53,7 @@ NON_LOADS_MAX = 100_000  # requests of a bulk other than `load`
 STEP_ENTRIES = 500  # keys that are written without a pause: about 2 ms
 
 Changes = dict[bytes, bytes]  # by slot; the last change of a key wins
+Preview = dict[str, list[str]]  # the keys that would be `added` and `changed`
 
 
 def write_changes(
@@ -84,6 +88,16 @@ def write_changes(
         model.write_all(to_write, wall_ms)
     counts = {"count": len(to_write) - deleted, "left": skipped, "expired": expired}
     return {**counts, "deleted": deleted} if deleted else counts
+
+
+def _preview(model: Slots | None, changes: Changes, mode: str, wall_ms: int) -> Preview:
+    """Return the keys of a map that `mode` would set: those that are new, and those that exist."""
+    preview: Preview = {"added": [], "changed": []}
+    for slot, change in changes.items():
+        if write_changes(model, [(slot, change)], mode, wall_ms, dry_run=True)["count"]:
+            if_missing = write_changes(model, [(slot, change)], "missing", wall_ms, dry_run=True)
+            preview["added" if if_missing["count"] else "changed"].append(slot.decode())
+    return preview
 
 
 def _should_replace(change: bytes, current: bytes, mode: str, wall_ms: int) -> bool:
@@ -179,12 +193,18 @@ class Bulk:
 
     def add(
         self, operation: ControlOperation, arguments: dict[str, Any], node: Node, now: Instant
-    ) -> None:
-        """Check a request, and keep it for later. Raises ScuttledError."""
+    ) -> Preview:
+        """Check a request, and keep it for later. Raises ScuttledError.
+
+        Returns the keys that it would set if it is a dry run on a map, and otherwise {}.
+        """
         match operation.name:
             case "load":
-                self.load(node, now, **arguments)
-                return
+                changes = self.load(node, now, **arguments)
+                if not arguments["dry_run"] or arguments["type"] != Map.data_type:
+                    return {}
+                model = _existing_model(node, arguments["model"], Map.data_type)
+                return _preview(model, changes, arguments["mode"], now.wall_ms)
             case "model_create":
                 check_options(arguments["type"], arguments["ttl_ms"], arguments["keep_ms"])
             case "call":
@@ -205,6 +225,7 @@ class Bulk:
             raise UsageError(f"too many requests with more besides load (at most {NON_LOADS_MAX})")
         self._other_requests.append((operation, arguments))
         self.count += 1
+        return {}
 
     def load(
         self,
@@ -219,8 +240,8 @@ class Bulk:
         type: str,
         changes: Sequence[Any],
         **_: object,
-    ) -> None:
-        """Check the keys of a `load`, and keep their changes. Raises ScuttledError."""
+    ) -> Changes:
+        """Check the keys of a `load`. Keep their changes, and return them. Raises ScuttledError."""
         if self._types.get(model, type) != type:
             raise Refused(f"model '{model}' is loaded as a {self._types[model]}, not a {type}")
         if changes if type == Map.data_type else pairs or delete:
@@ -243,6 +264,7 @@ class Bulk:
         self._check_size(node)
         pending.update(by_slot)
         self.count += 1
+        return by_slot
 
     def steps(self, context: Context, mode: str, *, dry_run: bool) -> Work:
         """Carry out all requests, step by step, and return the answer to the last `load`.

@@ -412,11 +412,33 @@ def test_each_mode_treats_existing_keys_as_documented(there, mode, said, held):
     said = said.replace("imported", "imported into default")
     would = said.replace("imported", "would be imported")
     args = ["--mode", mode, "--yes"]
-    assert imported(there, *args, "--dry-run", "-", stdin=FILE) == f"{would}\n"
+    named = "would add new in default\nwould change other in default\n" * (mode == "replace")
+    assert imported(there, *args, "--dry-run", "-", stdin=FILE) == f"{named}{would}\n"
     assert there.state() == before
     assert imported(there, *args, "-", stdin=FILE) == f"{said}\n"
     assert values(there) == {"same": "1", **held}
     assert there.state()["same"] == before["same"], "an equal value is not written again"
+
+
+def test_a_dry_run_names_the_keys_that_it_would_set(there, tmp_path):
+    file = tmp_path / "file"
+    file.write_bytes(FILE + lines(("past", "1"), expires_ms=1))
+    command = ["import", "--dry-run", str(file)]
+    assert there.cli(*command).stdout == b"new\tdefault\tadd\nother\tdefault\tchange\n"
+    assert there.cli(*command, "--mode", "missing").stdout == b"new\tdefault\tadd\n"
+    screen = there.on_terminal(*command, "--mode", "replace")[1]
+    assert [line.split() for line in screen.splitlines()[1:4]] == [
+        ["add", "default", "new"],
+        ["change", "default", "other"],
+        ["del", "default", "mine"],
+    ]
+
+
+def test_a_dry_run_judges_a_repeated_key_by_its_last_value(there):
+    between = [(f"k{number}", "v") for number in range(1200)]  # more than one request
+    file = lines(("same", "2"), ("other", "1"), *between, ("same", "1"), ("other", "2"))
+    found = json.loads(there.cli("-j", "import", "--dry-run", "-", stdin=file).stdout)
+    assert (found["changed"], len(found["added"]), found["count"]) == (["other"], 1200, 1201)
 
 
 def test_replace_shows_what_it_would_delete_and_asks_before_it_does(there, tmp_path):
@@ -425,6 +447,7 @@ def test_replace_shows_what_it_would_delete_and_asks_before_it_does(there, tmp_p
     command = ["import", "--mode", "replace", str(file)]
     assert there.cli(*command, "--dry-run").stdout == b"mine\tdefault\n"
     counts = {"count": 2, "left": 1, "expired": 0, "deleted": 1}
+    counts |= {"added": ["new"], "changed": ["other"]}
     assert there.json(*command, "--dry-run") == [
         {"v": 1, "model": "default", "key": "mine", "op": "del", "dry_run": True},
         {"v": 1, "model": "default", **counts, "dry_run": True},

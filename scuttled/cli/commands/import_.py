@@ -9,7 +9,7 @@ Maps are set key by key. `import_models` restores the other types.
 
 import os
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -45,7 +45,7 @@ def import_(
     encoding: str = option("--encoding E", "Encoding of FILE [detected].", default=""),
     no_checksum: bool = option("--no-checksum", "Accept an export that was edited."),
     under: str = option("--under P", "Prepend P to every key.", default=""),
-    dry_run: bool = option("--dry-run", "Show what would be done, and change nothing."),
+    dry_run: bool = option("--dry-run", "List the keys that would change, and change nothing."),
     yes: bool = option("--yes", "Do not ask before --mode replace deletes keys."),
 ) -> None:
     """Import all keys of FILE, or none if damaged or too large.
@@ -62,6 +62,9 @@ def import_(
     missing; -m MODEL imports only that one. A model that is not a map is restored if it is empty
     here, or by --mode replace, and otherwise left alone. Keys of an export keep their time of
     expiry, others get the TTL of the model, if it has one. Expired keys are skipped.
+
+    In a pipe, --dry-run writes lines of KEY MODEL OP, where OP is add or change. With --mode
+    replace it writes KEY MODEL for the keys to delete, and names the others on standard error.
 
     Examples:
         scuttled export backup.ndjson && scuttled import backup.ndjson
@@ -122,6 +125,8 @@ class ModelImport:
     first_repeated: str = ""  # the first of these keys and its line, for people
     existing_count: int | None = None  # keys before the import; None if the model does not exist
     surplus: list[str] = field(default_factory=list)  # existing keys that will be deleted
+    # In a dry run, "add" or "change" for each key that would be set.
+    planned: dict[str, str] = field(default_factory=dict)
     # What was done with the keys; {} if the daemon has rejected the model.
     counts: Fields = field(default_factory=lambda: dict(count=0, left=0, expired=0, deleted=0))
 
@@ -158,6 +163,7 @@ class ImportRun:
     _staged_count: int = 0  # number of requests that the daemon holds until the last one
     # An older daemon cannot stage requests, so they are collected here. None for a current one.
     _unsent: list[Request] | None = None
+    _has_names: bool = False  # the daemon names the keys of a dry run; an older one does not
 
     @property
     def _load_options(self) -> Fields:
@@ -201,8 +207,9 @@ class ImportRun:
         with self.settings.connect() as client:
             try:
                 # An empty request shows whether the daemon can stage requests.
-                if "held" not in client.request("load", **self._staged_fields({"pairs": []})):
-                    self._unsent = []
+                answer = client.request("load", **self._staged_fields({"pairs": []}))
+                self._unsent = None if "held" in answer else []
+                self._has_names = "added" in answer
                 with Progress("importing", size, self.settings) as progress:
                     read = 0
                     for _ in self._stage(client, chain(first, loads)):
@@ -246,8 +253,25 @@ class ImportRun:
         if self._unsent is not None:
             self._unsent += requests
             return iter(())
-        staged = ((op, self._staged_fields(fields)) for op, fields in requests)
-        return client.pipeline(staged, window=BATCHES)
+        unanswered: deque[Fields] = deque()
+
+        def staged() -> Iterator[Request]:
+            for op, fields in requests:
+                unanswered.append(fields)
+                yield op, self._staged_fields(fields)
+
+        answers = client.pipeline(staged(), window=BATCHES)
+        return (self._note_planned(unanswered.popleft(), answer) for answer in answers)
+
+    def _note_planned(self, request: Fields, answer: Fields) -> Fields:
+        """Record which keys of a request a dry run would set. Returns `answer`."""
+        if "added" in answer and request["pairs"]:
+            planned = (self.parts.get("") or self.parts[request["model"]]).planned
+            for key in request["pairs"][::2]:  # only the last value of a repeated key counts
+                planned.pop(key, None)
+            planned |= dict.fromkeys(answer["added"], "add")
+            planned |= dict.fromkeys(answer["changed"], "change")
+        return answer
 
     def _staged_fields(self, fields: Fields) -> Fields:
         """Return the fields of a request to be staged, and count the request for the commit."""
@@ -333,17 +357,9 @@ class ImportRun:
                 part.counts = {}
 
     def _confirm(self, replaced: list[str]) -> None:
-        """Ask the user before deleting surplus keys of maps, and all of the models `replaced`.
-
-        A dry run lists the keys instead.
-        """
+        """Ask the user before deleting surplus keys of maps, and all of the models `replaced`."""
         pruned = [part for part in self._targets if part.surplus]
         if self.dry_run:
-            for model, key in ((part.model, key) for part in pruned for key in part.surplus):
-                if self.settings.json:
-                    output.emit({"model": model, "key": key, "op": "del", "dry_run": True})
-                else:
-                    output.write(output.plain_line([key, model]))
             return
         questions = []
         if pruned:
@@ -478,6 +494,30 @@ class ImportRun:
 
     # -- report
 
+    def _list_keys(self) -> None:
+        """List the keys of maps that a dry run would add, change and delete."""
+        sets = [(op, part.model, key) for part in self._targets for key, op in part.planned.items()]
+        sets.sort()
+        deletions = [("del", part.model, key) for part in self._targets for key in part.surplus]
+        if self.settings.json:  # the object of each model has the other keys
+            for op, model, key in deletions:
+                output.emit({"model": model, "key": key, "op": op, "dry_run": True})
+        elif self.settings.form == "table":
+            if rows := [*sets, *deletions]:
+                output.write(output.table(["OP", "MODEL", "KEY"], rows, columns=None))
+        elif self.mode == "replace":
+            # Programs take each line of this mode for a key that is deleted.
+            for op, model, key in sets:
+                self.settings.say(f"would {op} {key} in {model}")
+            for _, model, key in deletions:
+                output.write(output.plain_line([key, model]))
+        else:
+            for op, model, key in sets:
+                output.write(output.plain_line([key, model, op]))
+        output.flush()
+        if not self._has_names:
+            self.settings.say("scuttled: this daemon is too old to name the keys that would be set")
+
     def report(self) -> None:
         """Report what was imported, or would be, with a line for each model.
 
@@ -489,13 +529,18 @@ class ImportRun:
                 lines = counted(part.repeated, "line")
                 message = f"{lines} with a repeated key, whose last value is used"
                 say(f"scuttled: {self.name}: {message}: {part.first_repeated}")
+        if self.dry_run:
+            self._list_keys()
         imported = "would be imported" if self.dry_run else "imported"
         for part in self._targets:
             counts = part.counts
             if not counts:
                 continue
             if self.settings.json:
-                dry_run = {"dry_run": True} if self.dry_run else {}
+                dry_run: Fields = {"dry_run": True} if self.dry_run else {}
+                if self._has_names and part.data_type == DATA_TYPE:
+                    for name, wanted in (("added", "add"), ("changed", "change")):
+                        dry_run[name] = sorted(k for k, op in part.planned.items() if op == wanted)
                 output.emit({"model": part.model, **counts, **dry_run})
             message = f"{counted(counts['count'])} {imported} into {part.model}"
             labels = {"left": "left alone", "expired": "expired", "deleted": "deleted"}
