@@ -163,8 +163,8 @@ class Requests:
             pairs = [(other.fields.get("key"), other.fields.get("value")) for other in others]
             return operation.run(context, pairs, **arguments)
         if "more" in fields and flag("more", fields["more"]):
-            self._bulk.add(operation, arguments, self.node, now)
-            return Answer({"held": True})
+            preview = self._bulk.add(operation, arguments, self.node, now)
+            return Answer({"held": True, **preview})
         sent = self._bulk.count + self._bulk.failed
         if operation.name == "load" and (sent or "held" in fields):
             bulk, self._bulk = self._bulk, Bulk()
