@@ -5,6 +5,7 @@
 /v1/watch              changes, as server-sent events
 /daemon/WHAT           data for the page: answers of the control protocol, as JSON
 /metrics, /healthz, /readyz
+/alerts.yml            rules for Prometheus; /dashboard.json is for Grafana
 /openapi.json          a description of all this for programs
 
 Each request is one operation of the control protocol. Forms on other sites can't write, since a
@@ -308,13 +309,21 @@ def _events(rows: Iterable[list[object]]) -> bytes:
 # --- the page, and what it shows ---
 
 # Loaded at import, so that a daemon serves the page of its own version after an upgrade.
-FILES = {path.name: path.read_bytes() for path in (Path(__file__).parent / "assets").iterdir()}
+_PACKAGE = Path(__file__).parents[1]
+FILES = {path.name: path.read_bytes() for path in (_PACKAGE / "web" / "assets").iterdir()}
+ASSETS = [f"/assets/{name}" for name in FILES]
+# A wheel has these in the package, a checkout beside it.
+_PROMETHEUS = _PACKAGE / "config" / "prometheus"
+if not _PROMETHEUS.exists():
+    _PROMETHEUS = _PACKAGE.parent / "config" / "prometheus"
+FILES |= {name: (_PROMETHEUS / name).read_bytes() for name in ("alerts.yml", "dashboard.json")}
 FILE_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
     ".json": JSON,
+    ".yml": "text/plain; charset=utf-8",
 }
 # Allows only our own scripts and styles, and none inline. Text can't be turned into HTML or
 # scripts.
@@ -340,6 +349,27 @@ async def operation(request: Request, client: Client) -> Answer:
     return json_answer(await client.request(request.path.removeprefix("/daemon/")))
 
 
+LEASES_MAX = 300  # keys in one request; the page shows no more
+
+
+async def leases(request: Request, client: Client) -> Answer:
+    """Return when each `key` of `model` expires: 0 for never, null if it does not exist.
+
+    The page asks for the keys that it shows, since the rows of a watch do not say it.
+    """
+    model = request.query("model", repeatable="key").get("model", "default")
+    keys = [value for name, value in request.parameters if name == "key"]
+    if len(keys) > LEASES_MAX:
+        raise UsageError(f"too many keys: {len(keys)} (allowed: at most {LEASES_MAX})")
+    ends: list[int | None] = []
+    for key in keys:
+        try:
+            ends.append((await client.request("get", model=model, key=key))["expires_ms"])
+        except Refused:
+            ends.append(None)
+    return json_answer({"expires_ms": ends})
+
+
 # --- health checks ---
 
 
@@ -360,8 +390,9 @@ async def readyz(request: Request, client: Client) -> Answer:
 
 
 PATHS: dict[str, Handler] = {
-    **dict.fromkeys(("/", "/openapi.json", *(f"/assets/{name}" for name in FILES)), file),
+    **dict.fromkeys(("/", "/openapi.json", "/alerts.yml", "/dashboard.json", *ASSETS), file),
     **dict.fromkeys(("/daemon/status", "/daemon/members", "/daemon/peers"), operation),
+    "/daemon/leases": leases,
     "/healthz": healthz,
     "/readyz": readyz,
     "/v1/watch": watch,

@@ -75,7 +75,7 @@ def test_the_page_follows_members_and_keys_over_crashes_and_restarts(fleet, brow
     c.kill9()
     _agrees(page, a, c="silent")
     page.until("document.querySelector('#members .why')?.textContent.includes('refused')")
-    page.until("document.querySelector('#problems code')?.textContent.includes('scuttled serve')")
+    page.until("document.querySelector('#problems').textContent.includes('scuttled serve')")
     c.start()
     _agrees(page, a, c="up")
     b.set_many({"svc/web": "10.0.0.9:80"})
@@ -85,6 +85,55 @@ def test_the_page_follows_members_and_keys_over_crashes_and_restarts(fleet, brow
     a.set_many({"after": "the restart"})
     page.until("document.querySelector('#tree tbody').textContent.includes('the restart')")
     assert page.complaints() == []
+
+
+def test_the_page_shows_ttls_and_that_the_node_has_not_caught_up(fleet, browser):
+    address = fleet.address("http")
+    b = fleet.daemon("b", peers=["a"], args=["--http", address])
+    b.cli("set", "lease", "v", "--ttl", "90m")
+    page = browser.open(f"http://{address}/")
+    health = "document.querySelector('#health').textContent"
+    ttl = "document.querySelector('#tree tbody tr')?.cells[3].textContent"
+    page.until(f"{health}.includes('not caught up') && {ttl} === '1h'")
+    b.cli("set", "lease", "v", "--ttl", "60h")
+    page.until(f"{ttl} === '2d'")
+    b.cli("set", "lease", "v")
+    page.until(f"{ttl} === ''")
+    fleet.daemon("a")
+    page.until(f"{health} === '2 of 2 machines up'")
+    assert page.complaints() == []
+
+
+# Draws 24 members, and returns what the picture shows of each.
+PICTURE = """(async () => {
+  const cluster = await import("./assets/cluster.js");
+  const states = { 0: "self", 1: "up", 7: "silent", 9: "stopped" };
+  const members = Array.from({ length: 24 }, (_, n) => (
+    { name: `n${n}`, node: `${99 - n}`, state: states[n] ?? "seen", lag: 0, behind: {} }));
+  cluster.show(cluster.rowsOf(members, []), []);
+  const [, dots, names] = document.querySelector("#picture").children;
+  const boxes = [...names.children].map((name) => name.getBBox());
+  const overlap = (a, b) => a !== b && a.x < b.x + b.width && b.x < a.x + a.width
+    && a.y < b.y + b.height && b.y < a.y + a.height;
+  const hollow = getComputedStyle(document.querySelector("#cluster")).backgroundColor;
+  return {
+    names: [...names.children].map((name) => name.textContent),
+    overlaps: boxes.some((a) => boxes.some((b) => overlap(a, b))),
+    hollow: [...dots.children].filter((dot) => getComputedStyle(dot).fill === hollow)
+      .map((dot) => dot.textContent),
+  };
+})()"""
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_all_of_24_members_are_named_and_only_those_that_are_down_are_hollow(fleet, browser, width):
+    address = fleet.address("http")
+    fleet.daemon("a", args=["--http", address])
+    assert browser.open(f"http://{address}/", width=width).run(PICTURE) == {
+        "names": [*(f"n{number}" for number in range(1, 24)), "n0"],
+        "overlaps": False,
+        "hollow": ["n7: silent", "n9: stopped"],
+    }
 
 
 @contextmanager

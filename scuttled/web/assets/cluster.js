@@ -5,19 +5,24 @@ import { age, count, escaped, plural } from "./words.js";
 
 const MEMBERS_MAX = 100; // rows; members with problems come first
 const DRAWN_MAX = 60;
-const NAMED_MAX = 16; // labels in the picture, as more would overlap; all nodes have a tooltip
+const LABEL_PX = 19; // height of a name in the picture of a large cluster
+const CHAR_PX = 7; // approximate width of its characters
 const MODELS_MAX = 5; // columns; all other models share one
 const BAD = new Set(["silent", "down", "refused", "never"]);
-const FEW = 8; // nodes that fit a low picture
+const OFF = new Set(["stopped", "away", "forgotten", "invited"]); // not running, and no problem
+const FEW = 8; // nodes that fit a low picture, with their names below them
+
+const byName = new Intl.Collator("en", { numeric: true }).compare; // n2 before n10
 
 const labelOf = (row) => escaped(row.name || row.address || row.node.slice(0, 8));
 
 function healthOf(row) {
   if (BAD.has(row.state)) return "bad";
+  if (OFF.has(row.state)) return "off";
   return row.lag ? "late" : "good";
 }
 
-const ORDER = { bad: 0, late: 1, good: 2 };
+const ORDER = { bad: 0, late: 1, off: 2, good: 3 };
 
 // Members, and configured peers that were never reached; each with the reason why it is not linked.
 export function rowsOf(members, links) {
@@ -38,7 +43,7 @@ export function rowsOf(members, links) {
   }
   const self = rows.findIndex((row) => row.state === "self");
   const [own] = self >= 0 ? rows.splice(self, 1) : [];
-  rows.sort((a, b) => ORDER[healthOf(a)] - ORDER[healthOf(b)] || (labelOf(a) < labelOf(b) ? -1 : 1));
+  rows.sort((a, b) => ORDER[healthOf(a)] - ORDER[healthOf(b)] || byName(labelOf(a), labelOf(b)));
   return own ? [own, ...rows] : rows;
 }
 
@@ -57,18 +62,16 @@ export function show(rows, models) {
 
 function picture(rows) {
   const svg = byId("picture");
-  setClass(svg, rows.length > FEW ? "high" : "");
+  const others = rows.filter((row) => row.state !== "self").slice(0, DRAWN_MAX);
+  others.sort((a, b) => byName(labelOf(a), labelOf(b)) || byName(a.node, b.node)); // places stay as states change
+  const isLarge = rows.length > FEW;
+  svg.style.height = isLarge ? `${Math.max(200, (Math.ceil(others.length / 2) + 1) * LABEL_PX)}px` : "";
   const width = svg.clientWidth;
   const height = svg.clientHeight;
   if (!svg.childElementCount) svg.append(svgElement("g"), svgElement("g"), svgElement("g"));
   const [lines, dots, names] = svg.children;
-  const others = rows.filter((row) => row.state !== "self").slice(0, DRAWN_MAX);
-  others.sort((a, b) => (a.node || a.address) < (b.node || b.address) ? -1 : 1); // places stay as states change
-  const spots = others.map((row, index) => {
-    const angle = (2 * Math.PI * (index + 0.5)) / others.length - Math.PI / 3;
-    const x = width / 2 + (width / 2 - 50) * Math.cos(angle);
-    return { row, x, y: height / 2 + (height / 2 - 30) * Math.sin(angle), health: healthOf(row) };
-  });
+  const place = isLarge ? onArcs : onRing;
+  const spots = others.map((row, index) => ({ row, health: healthOf(row), ...place(index, others.length, width, height) }));
   const linked = spots.filter((spot) => spot.row.state === "up" || spot.row.reason); // or should be
   syncChildren(lines, linked, () => svgElement("line"), (line, spot) => {
     setAttrs(line, { x1: width / 2, y1: height / 2, x2: spot.x.toFixed(1), y2: spot.y.toFixed(1) });
@@ -78,17 +81,39 @@ function picture(rows) {
   const all = own ? [...spots, { row: own, x: width / 2, y: height / 2, health: "self" }] : spots;
   syncChildren(dots, all, newDot, (dot, spot) => {
     setText(dot.firstElementChild, `${labelOf(spot.row)}: ${spot.row.state}`);
-    setAttrs(dot, { cx: spot.x.toFixed(1), cy: spot.y.toFixed(1), r: spot.health === "self" ? 13 : 9 });
-    setClass(dot, ["seen", "away", "stopped"].includes(spot.row.state) && spot.health === "good" ? "seen" : spot.health);
+    setAttrs(dot, { cx: spot.x.toFixed(1), cy: spot.y.toFixed(1), r: spot.health === "self" ? 13 : isLarge ? 7 : 9 });
+    setClass(dot, spot.health);
   });
-  const troubled = all.filter((spot) => spot.health !== "good");
-  const named = [all, troubled].find((some) => some.length <= NAMED_MAX) ?? all.slice(-1);
-  syncChildren(names, named, () => svgElement("text"), (text, spot) => {
-    setAttrs(text, { x: spot.x.toFixed(1), y: (spot.y + (spot.health === "self" ? 29 : 24)).toFixed(1) });
-    setClass(text, spot.health);
-    const behind = spot.row.lag ? ` −${count(spot.row.lag)}` : "";
-    setText(text, `${labelOf(spot.row).slice(0, 24)}${behind}`);
+  syncChildren(names, all, () => svgElement("text"), (text, { row, health, x, y, side = 0 }) => {
+    const below = side ? 4 : health === "self" ? 29 : 24;
+    setAttrs(text, { x: (x + 12 * side).toFixed(1), y: (y + below).toFixed(1) });
+    setClass(text, `${health} ${["left", "below", "right"][side + 1]}`);
+    const behind = row.lag ? ` −${count(row.lag)}` : "";
+    const room = side ? Math.floor((Math.min(x, width - x) - 12) / CHAR_PX) - behind.length : 24;
+    setText(text, `${shortened(labelOf(row), Math.max(room, 5))}${behind}`);
   });
+}
+
+function onRing(index, total, width, height) {
+  const angle = (2 * Math.PI * (index + 0.5)) / total - Math.PI / 3;
+  return { x: width / 2 + (width / 2 - 50) * Math.cos(angle), y: height / 2 + (height / 2 - 30) * Math.sin(angle) };
+}
+
+// Two arcs with a line of text for each node, so that names never overlap. `side` is -1 for the left one.
+function onArcs(index, total, width, height) {
+  const perArc = Math.ceil(total / 2);
+  const side = index < perArc ? -1 : 1;
+  const down = (2 * (index % perArc)) / (perArc - 1) - 1; // from -1 at the top to 1
+  const x = width / 2 + side * 0.24 * width * Math.sqrt(1 - 0.85 * down ** 2);
+  return { x, y: height / 2 + (height / 2 - LABEL_PX) * down, side };
+}
+
+// Leaves out the middle, since the names of a cluster often differ only at their ends.
+function shortened(name, length) {
+  const chars = [...name];
+  if (chars.length <= length) return name;
+  const head = Math.floor((length - 1) / 2);
+  return [...chars.slice(0, head), "…", ...chars.slice(head + 1 - length)].join("");
 }
 
 function newDot() {
@@ -139,7 +164,7 @@ function table(rows, models) {
       { text: labelOf(row) },
       { text: row.state, className: healthOf(row) },
       ...lags.map((lag) => ({ text: lag ? (lag === "?" ? "?" : `−${count(lag)}`) : "✓", className: `number ${lag ? "late" : "good"}` })),
-      { text: row.state === "self" ? "" : row.seen_ms ? age(now - row.seen_ms) : "never" },
+      { text: row.state === "self" ? "" : row.seen_ms ? age(now - row.seen_ms) : row.state === "seen" ? "" : "never" },
       { text: escaped(row.address || ""), className: "wide" },
     ];
     syncChildren(line, cells, () => htmlElement("td"), (cell, { text, className = "" }) => {

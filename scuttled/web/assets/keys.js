@@ -9,11 +9,13 @@ const ROWS_MAX = 300; // that are shown
 let rows = new Map();
 let sorted = null; // keys in order; null if they have to be sorted again
 let isTruncated = false; // true if the model has more keys
+let shown = []; // the rows of the keys on the page
 const open = new Set(); // prefixes of open groups, and open keys
 
 export function clear() {
   rows = new Map();
   sorted = [];
+  shown = [];
   isTruncated = false;
 }
 
@@ -30,17 +32,23 @@ export function add(change) {
     }
     sorted = null;
   }
-  rows.set(change.key, change);
+  // A renewed key shows its former TTL until the new one is known.
+  rows.set(change.key, { ...change, expires_ms: rows.get(change.key)?.expires_ms, hasLease: false });
   return true;
 }
 
 export const hasAll = () => !isTruncated;
+
+export const withoutLease = () => shown.filter((row) => !row.hasLease);
+
+export const setLease = (row, ms) => Object.assign(row, { expires_ms: ms, hasLease: true });
 
 export function show() {
   sorted ||= [...rows.keys()].sort();
   const wanted = byId("find").value.toLowerCase();
   const lines = wanted ? search(wanted) : tree();
   const now = Date.now();
+  shown = lines.slice(0, ROWS_MAX).flatMap((line) => line.row ?? []);
   syncChildren(byId("tree").tBodies[0], lines.slice(0, ROWS_MAX), newLine, (line, what) => showLine(line, what, now));
   const words = rows.size ? [] : ["no keys yet: scuttled set greeting hello"];
   if (isTruncated) words.push(`showing ${count(KEYS_MAX)} keys of more: Find searches the others by prefix`);
@@ -112,22 +120,22 @@ function newLine() {
   const button = htmlElement("button");
   button.type = "button";
   first.append(button);
-  line.append(first, htmlElement("td"), htmlElement("td", "wide"), htmlElement("td"));
+  line.append(first, htmlElement("td"), htmlElement("td", "wide"), htmlElement("td"), htmlElement("td"));
   return line;
 }
 
 function showLine(line, what, now) {
-  const [first, value, by, when] = line.children;
+  const [first, value, by, ttl, when] = line.children;
   const button = first.firstElementChild;
   const { whole, group, key, row, label, depth } = what;
   setClass(line, whole ? "whole" : "");
-  setAttrs(first, { colspan: whole ? 4 : 1 });
-  for (const cell of [value, by, when]) cell.hidden = Boolean(whole);
+  setAttrs(first, { colspan: whole ? 5 : 1 });
+  for (const cell of [value, by, ttl, when]) cell.hidden = Boolean(whole);
   button.hidden = Boolean(whole);
   if (first.lastChild !== button) first.lastChild.remove();
   first.style.paddingLeft = `${depth * 1.1}rem`;
   if (whole) {
-    const ends = whole.expires_ms ? `, until ${whole.expires}` : "";
+    const ends = whole.expires_ms ? `, until ${new Date(whole.expires_ms).toISOString()}` : "";
     first.append(document.createTextNode(`${formatValue(whole, true)}\n\n${whole.rev}\n${whole.time} by ${escaped(whole.name || whole.node)}${ends}`));
     return;
   }
@@ -138,6 +146,7 @@ function showLine(line, what, now) {
   setText(value, group ? plural(what.keys, "key") : formatValue(row));
   setClass(value, group ? "hint" : "");
   setText(by, group ? "" : escaped(row.name || row.node));
+  setText(ttl, row?.expires_ms ? age(row.expires_ms - now) : "");
   setText(when, group ? "" : age(now - row.time_ms));
 }
 

@@ -10,6 +10,7 @@ import { age, count, escaped, plural, size } from "./words.js";
 const POLL_MS = 500; // between two requests
 const POLL_MS_PER_NODE = 5; // if that is longer: a large cluster is polled less often
 const DRAW_MS = 200;
+const QUERY_CHARS_MAX = 4000; // proxies limit the length of a URL
 const FIND_MS = 500; // pause while the user types
 
 // A proxy may serve the page below a path. Credentials before the host are left out, because fetch
@@ -20,6 +21,7 @@ let answered = Date.now();
 let source = null;
 let cursor = ""; // position in the stream of the chosen model
 let isLive = false; // false while the stream sends the existing keys, which are not changes
+let isReadingLeases = false;
 let prefix = ""; // prefix of the requested keys, if the model has too many
 
 // --- the daemon ---
@@ -50,18 +52,19 @@ function showDaemon() {
   document.body.classList.toggle("stale", isAway);
   const problems = isAway
     ? [{ words: `the daemon has not answered for ${age(away)}; this is its last known state`, hint: "scuttled serve" }]
-    : (status?.diagnoses ?? []);
+    : [...(status?.diagnoses ?? [])].sort((a, b) => (b.code === "silent") - (a.code === "silent"));
   syncChildren(byId("problems"), problems, () => problemLine(), (line, problem) => {
-    setText(line.children[0], escaped(problem.words));
+    setText(line.children[0], problem.words === status?.summary && !isAway ? "" : escaped(problem.words)); // it is the headline
     setText(line.children[1], problem.hint ? " hint: " : "");
     setText(line.children[2], escaped(problem.hint));
   });
   if (!status) return;
-  const health = isAway ? "away" : escaped(status.summary);
+  const behind = status.caught_up ? "" : `; not caught up: ${status.catch_up.missing}`;
+  const health = isAway ? "away" : escaped(status.summary + behind);
   setText(byId("health"), health);
-  setClass(byId("health"), problems.length ? "bad" : "good");
+  setClass(byId("health"), problems.length ? "bad" : behind ? "late" : "good");
   setText(byId("name"), escaped(status.name));
-  const verdict = problems.length ? (isAway ? "away" : plural(problems.length, "problem")) : "healthy";
+  const verdict = problems.length ? (isAway ? "away" : plural(problems.length, "problem")) : behind ? "not caught up" : "healthy";
   document.title = `${escaped(status.name)}: ${verdict}`;
   const facts = [
     status.cluster === "default" ? "" : `cluster ${escaped(status.cluster)}`,
@@ -101,7 +104,34 @@ function offerModels(models) {
 const draw = throttle(() => {
   keys.show();
   tail.show();
+  readLeases();
 }, DRAW_MS);
+
+// The stream does not say when keys expire, so that is requested for those on the page.
+async function readLeases() {
+  if (isReadingLeases || document.hidden) return;
+  const query = new URLSearchParams({ model: byId("model").value });
+  const rows = [];
+  for (const row of keys.withoutLease()) {
+    const length = `${query}`.length + `${new URLSearchParams({ key: row.key })}`.length;
+    if (rows.length && length > QUERY_CHARS_MAX) break;
+    query.append("key", row.key);
+    rows.push(row);
+  }
+  if (!rows.length) return;
+  isReadingLeases = true;
+  try {
+    const answer = await fetch(`${baseUrl}daemon/leases?${query}`, { signal: AbortSignal.timeout(5000) });
+    if (answer.status < 500) {
+      const ends = answer.ok ? (await answer.json()).expires_ms : []; // a rejected request is not repeated
+      rows.forEach((row, index) => keys.setLease(row, ends[index] ?? 0));
+      draw();
+    }
+  } catch {
+    // the next drawing tries again
+  }
+  isReadingLeases = false;
+}
 
 function follow() {
   source?.close();
