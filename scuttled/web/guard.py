@@ -31,6 +31,8 @@ from scuttled.web.messages import Answer, Request, error_answer
 
 CONNECTIONS_MAX = 128  # open connections
 OPEN_TO_ALL = ("/healthz", "/readyz")  # a load balancer has no token, and may send any Host header
+METRICS_CONNECTIONS_MAX = 32  # counted apart, since anyone may open them
+METRICS_PATHS = ("/metrics", "/alerts.yml", "/dashboard.json", *OPEN_TO_ALL)
 
 
 class Rules(NamedTuple):
@@ -55,13 +57,8 @@ def rejection(
     if path in OPEN_TO_ALL:
         return None
     if own_address is not None:
-        # Browsers name the site of the page that makes a request. A link to our page is allowed.
-        mode = (headers.get("sec-fetch-mode"), headers.get("sec-fetch-dest"))
-        is_link = (method, path, *mode) == ("GET", "/", "navigate", "document")
-        if headers.get("sec-fetch-site", "none") not in ("same-origin", "none") and not is_link:
-            return _refusal(403, "request from a page of another site")
-        if (origin := headers.get("origin")) is not None and origin.partition("://")[2] != host:
-            return _refusal(403, f"request from a page of {origin!r:.80}")
+        if answer := _cross_site_rejection(request):
+            return answer
         # A client with the token is trusted, whatever Host header it sends.
         if rules.token:
             given = _parse_authorization(headers.get("authorization", ""))
@@ -85,6 +82,30 @@ def rejection(
             "can't write over TCP while [control] read_only is set: the user is unknown",
             "write through the control socket, or by HTTP over a Unix socket",
         )
+    return None
+
+
+def metrics_rejection(request: Request) -> Answer | None:
+    """Return the answer to a request that an address of `http.metrics` does not serve, or None.
+
+    Such an address asks for no token: it would cross the network unencrypted, and it can read keys.
+    """
+    if request.path not in METRICS_PATHS:
+        message = f"this address serves only {', '.join(METRICS_PATHS)}"
+        return _refusal(403, message, "the page and keys are at the addresses of [http] listen")
+    return None if request.path in OPEN_TO_ALL else _cross_site_rejection(request)
+
+
+def _cross_site_rejection(request: Request) -> Answer | None:
+    # Browsers name the site of the page that makes a request. A link to our page is allowed.
+    method, path, _, headers, _ = request
+    mode = (headers.get("sec-fetch-mode"), headers.get("sec-fetch-dest"))
+    is_link = (method, path, *mode) == ("GET", "/", "navigate", "document")
+    if headers.get("sec-fetch-site", "none") not in ("same-origin", "none") and not is_link:
+        return _refusal(403, "request from a page of another site")
+    origin = headers.get("origin")
+    if origin is not None and origin.partition("://")[2] != headers.get("host", ""):
+        return _refusal(403, f"request from a page of {origin!r:.80}")
     return None
 
 
@@ -146,7 +167,7 @@ def read_rules(config: Config, environment: Environment) -> tuple[Rules, ssl.SSL
         raise ConfigError(
             f"HTTP on {remote[0]} is open to other machines and needs a certificate",
             hint="scuttled cert issue NAME, then --tls-ca, --tls-cert and --tls-key; or listen on "
-            "127.0.0.1 and use ssh -L 7961:127.0.0.1:7961 HOST",
+            "127.0.0.1 and use ssh -L 7961:127.0.0.1:7961 HOST; for Prometheus, set [http] metrics",
         )
     if not token:
         raise ConfigError(

@@ -1,8 +1,9 @@
 """Metrics for Prometheus, created from the answers of `status` and `timings`.
 
 Names follow Prometheus conventions: base units, `_total` for counters, histograms for times.
-`promtool check metrics` reports no problems. Each has a description; config/ has a
-dashboard and alerts that use them.
+`promtool check metrics` reports no problems. Each has a description; config/prometheus/ has a
+dashboard and alerts that use them. Whoever can reach `http.metrics` reads them without a token, so
+they contain no keys, values or texts of problems.
 """
 
 from collections import Counter
@@ -25,6 +26,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from scuttled.aio import Client
 from scuttled.runtime.histogram import BOUNDS_S, Histogram
 from scuttled.runtime.threads import in_thread_or_inline
+from scuttled.web.culprits import culprits, pair
 from scuttled.web.messages import Answer, Request
 
 PAUSE_SAMPLE_S = 0.05  # interval between measurements of the event loop
@@ -44,6 +46,7 @@ _COUNTERS = (
 )
 _GAUGES = (
     ("node_life", "Life of this node; it changes with each start.", "life"),
+    ("caught_up", "1 once this node has caught up with its cluster after a start.", "caught_up"),
     ("members", "Members of the cluster, including this node.", "members"),
     ("members_up", "Members that this node can reach, including itself.", "members_up"),
     ("members_silent", "Members that are down, but were not shut down.", "members_silent"),
@@ -92,12 +95,13 @@ class Metrics:
         timings = [*(await client.request("timings"))["timings"], self._pauses.row("loop_pause")]
         # In a thread: with a thousand peers, this takes a while.
         text = await in_thread_or_inline(
-            partial(_exposition, status, timings), limiter=self._limiter
+            partial(exposition, status, timings), limiter=self._limiter
         )
         return Answer(text, CONTENT_TYPE_LATEST)
 
 
-def _exposition(status: Facts, timings: Sequence[Facts]) -> bytes:
+def exposition(status: Facts, timings: Sequence[Facts]) -> bytes:
+    """Return the metrics for the answers to `status` and `timings`, as text."""
     metrics = [*_metrics(status), *_histograms(timings), *ProcessCollector(registry=None).collect()]
     return generate_latest(SimpleNamespace(collect=lambda: metrics))
 
@@ -139,6 +143,13 @@ def _metrics(status: Facts) -> Iterator[Metric]:
     description = "Problems that need attention; scuttled status describes them."
     yield gauge("problems", description, (), {(): problems.total()})
     yield gauge("problems_by_code", description, ["code"], problems)
+    description = "1 for each problem that this node reports, by the machine that it is about."
+    labels = ("cluster", "machine", "code", "reporter", "pair")
+    reports = {
+        (status["cluster"], machine, code, status["name"], pair(status["name"], machine, code)): 1
+        for machine, code in sorted(culprits(status))
+    }
+    yield gauge("machine_problem", description, labels, reports)
     held = status["held"]
     description = "Approximate memory of keys on this node."
     yield gauge("held_bytes", description, (), {(): held["bytes"]})

@@ -27,7 +27,13 @@ from scuttled.runtime.error_text import first_error
 from scuttled.runtime.logs import FROM_STRANGERS
 from scuttled.transport.streams import UNIX, bound_address, caller_uid, keep_alive, remote_name
 from scuttled.web.app import respond
-from scuttled.web.guard import CONNECTIONS_MAX, read_rules, rejection
+from scuttled.web.guard import (
+    CONNECTIONS_MAX,
+    METRICS_CONNECTIONS_MAX,
+    metrics_rejection,
+    read_rules,
+    rejection,
+)
 from scuttled.web.messages import Answer, Request, answer_to, error_answer
 from scuttled.web.metrics import Metrics
 
@@ -223,38 +229,46 @@ class HttpServer:
         self._serve_caller = serve_caller
         self._may_only_read = may_only_read
         self._rules, self._tls = read_rules(config, environment)
-        self._connection_count = 0
+        # Open connections: True counts those to `http.metrics`, False the others.
+        self._connection_counts = {False: 0, True: 0}
         self._metrics = Metrics()
         self.measure_pauses = self._metrics.measure_pauses
 
     async def open(self, stack: AsyncExitStack) -> list[tuple[str, Service]]:
-        """Open the listeners of `http.listen`, and return the URL and service of each.
+        """Open the listeners of `http.listen` and `http.metrics`. Return each URL and its service.
 
         `stack` closes them. Raises CantCreate.
         """
         services: list[tuple[str, Service]] = []
-        config = self._config
-        for address in config.http:
-            if address.startswith(UNIX):
-                opening = self._environment.open_control(
-                    address.removeprefix(UNIX), config.socket_mode, config.socket_group
-                )
-                listener = await stack.enter_async_context(opening)
-                services.append((address, (self._serve, [listener])))
-                continue
-            try:
-                listeners = await self._environment.listen(address)
-            except CantCreate as error:
-                raise CantCreate(
-                    f"HTTP: {error.message}", hint="choose another address with --http ADDR"
-                ) from error
-            for listener in listeners:
-                await stack.enter_async_context(listener)
-                is_local = is_loopback(parse_address(address).host)
-                url = f"http{'' if is_local else 's'}://{bound_address(listener)}/"
-                serve = self._serve if is_local else partial(self._serve, is_encrypted=True)
+        for address in self._config.http:
+            is_local = address.startswith(UNIX) or is_loopback(parse_address(address).host)
+            scheme = "http" if is_local else "https"
+            serve = partial(self._serve, is_encrypted=not is_local)
+            for listener in await self._listen(address, "--http ADDR", stack):
+                is_unix = address.startswith(UNIX)
+                url = address if is_unix else f"{scheme}://{bound_address(listener)}/"
                 services.append((url, (serve, [listener])))
+        for address in self._config.http_metrics:
+            for listener in await self._listen(address, "[http] metrics", stack):
+                is_unix = address.startswith(UNIX)
+                url = address if is_unix else f"http://{bound_address(listener)}/metrics"
+                services.append((url, (partial(self._serve, only_metrics=True), [listener])))
         return services
+
+    async def _listen(self, address: str, setting: str, stack: AsyncExitStack) -> list[Any]:
+        """Return the listeners of an address. `stack` closes them. Raises CantCreate."""
+        config = self._config
+        if address.startswith(UNIX):
+            opening = self._environment.open_control(
+                address.removeprefix(UNIX), config.socket_mode, config.socket_group
+            )
+            return [await stack.enter_async_context(opening)]
+        try:
+            listeners = await self._environment.listen(address)
+        except CantCreate as error:
+            hint = f"choose another address with {setting}"
+            raise CantCreate(f"HTTP: {error.message}", hint=hint) from error
+        return [await stack.enter_async_context(listener) for listener in listeners]
 
     def prepare_reload(self, config: Config) -> Callable[[], None]:
         """Read access rules, token and certificate again, and return a function that applies them.
@@ -269,16 +283,19 @@ class HttpServer:
 
         return apply
 
-    async def _serve(self, stream: trio.abc.Stream, *, is_encrypted: bool = False) -> None:
+    async def _serve(
+        self, stream: trio.abc.Stream, *, is_encrypted: bool = False, only_metrics: bool = False
+    ) -> None:
         """Serve one connection and close it at the end. Raises nothing except Cancelled."""
         assert isinstance(stream, trio.SocketStream)
-        if self._connection_count >= CONNECTIONS_MAX:
+        limit = METRICS_CONNECTIONS_MAX if only_metrics else CONNECTIONS_MAX
+        if self._connection_counts[only_metrics] >= limit:
             message = "HTTP connection from %s closed: too many are open (%d)"
-            logger.warning(message, remote_name(stream), CONNECTIONS_MAX, extra=FROM_STRANGERS)
+            logger.warning(message, remote_name(stream), limit, extra=FROM_STRANGERS)
             await trio.aclose_forcefully(stream)
             return
         keep_alive(stream)
-        self._connection_count += 1
+        self._connection_counts[only_metrics] += 1
         try:
             secured: trio.abc.Stream = stream
             if is_encrypted and self._tls is not None:
@@ -290,7 +307,15 @@ class HttpServer:
             name = stream.socket.getsockname()
             own_address = name[0] if isinstance(name, tuple) else None
             may_write = not self._may_only_read(caller_uid(stream))
-            await self._serve_requests(HttpConnection(secured), own_address, may_write=may_write)
+
+            def guard(request: Request) -> Answer | None:
+                if only_metrics:
+                    return metrics_rejection(request)
+                return rejection(self._rules, request, own_address, may_write=may_write)
+
+            # Metrics need no request body, and their callers are unknown.
+            body_max = 0 if only_metrics else VALUE_BYTES_MAX
+            await self._serve_requests(HttpConnection(secured), guard, body_max)
         except* ScuttledError as group:
             logger.debug("HTTP response was cut off: %s", first_error(group))
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
@@ -299,13 +324,13 @@ class HttpServer:
             # A bug that a caller can reach must not end the daemon or another caller (I8).
             logger.exception("a bug in the HTTP connection with %s", remote_name(stream))
         finally:
-            self._connection_count -= 1
+            self._connection_counts[only_metrics] -= 1
             await trio.aclose_forcefully(stream)
 
     async def _serve_requests(
-        self, connection: HttpConnection, own_address: str | None, *, may_write: bool
+        self, connection: HttpConnection, guard: Callable[[Request], Answer | None], body_max: int
     ) -> None:
-        """Answer the requests of one client until it disconnects."""
+        """Answer the requests of one client until it disconnects. `guard` may reject them."""
         async with trio.open_nursery() as nursery:
             client = InnerClient(self._serve_caller, nursery)
 
@@ -316,9 +341,9 @@ class HttpServer:
 
             try:
                 while (request := await connection.next_request()) is not None:
-                    answer = rejection(self._rules, request, own_address, may_write=may_write)
+                    answer = guard(request)
                     try:
-                        body = await connection.read_body(0 if answer else VALUE_BYTES_MAX)
+                        body = await connection.read_body(0 if answer else body_max)
                         request = request._replace(body=body)
                     except ScuttledError as error:
                         answer = answer or answer_to(error)

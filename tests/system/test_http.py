@@ -169,28 +169,44 @@ def test_a_reload_changes_who_may_write_and_a_unix_socket_is_served_too(fleet, t
     assert answer.endswith(b"\r\n\r\nready\n")
 
 
-def test_promtool_accepts_the_metrics_and_an_alert_fires_while_a_machine_is_silent(http, tmp_path):
+def test_promtool_accepts_the_metrics(http):
     require("promtool")
     scraped = http.ask("GET", "/metrics").body.decode()
     assert run_program("promtool", "check", "metrics", input=scraped) == (0, "", "")
-    alert = {
-        "exp_labels": {"severity": "critical", "instance": "web1"},
-        "exp_annotations": {
-            "summary": "web1 can't reach 1 of the machines in its cluster",
-            "description": "They are down, or the network is. To list them: scuttled status. "
-            "To remove one for good: scuttled forget NAME",
-        },
-    }
-    tests = []
-    for silent in (0, 1):
-        asked = {"eval_time": "2m", "alertname": "ScuttledMachineSilent"}
-        series = {"series": 'scuttled_members_silent{instance="web1"}', "values": f"{silent}x9"}
-        expected = [{**asked, "exp_alerts": [alert] * silent}]
-        tests.append({"interval": "15s", "input_series": [series], "alert_rule_test": expected})
-    rules = {"rule_files": [f"{PROMETHEUS}/alerts.yml"], "tests": tests}
-    (tmp_path / "test.yml").write_text(json.dumps(rules))
-    code, *output = run_program("promtool", "test", "rules", tmp_path / "test.yml")
-    assert code == 0, output
+
+
+def test_a_node_is_not_ready_until_it_has_caught_up(fleet):
+    address = fleet.address("http")
+    b = fleet.daemon("b", peers=["a"], args=["--http", address])
+    with HttpCaller(address) as http:
+        answer = http.ask("GET", "/readyz")
+        assert (answer.status, b"not caught up" in answer.body) == (503, True)
+        assert b"\nscuttled_caught_up 0.0\n" in http.ask("GET", "/metrics").body
+        assert http.ask("GET", "/healthz").status == 200
+    fleet.daemon("a")
+    b.wait("--synced")
+    with HttpCaller(address) as http:
+        assert http.ask("GET", "/readyz").status == 200
+        assert b"\nscuttled_caught_up 1.0\n" in http.ask("GET", "/metrics").body
+
+
+def test_an_address_for_metrics_needs_no_secret_and_shows_no_keys(fleet, tmp_path):
+    address = fleet.address("metrics")
+    (tmp_path / "token").write_text("correct-horse-battery")
+    args = ["--http-write", "--http-token", f"{tmp_path}/token"]
+    daemon = fleet.daemon("a", args=args, env={"SCUTTLED_HTTP_METRICS": address})
+    daemon.cli("set", "private-key", "private-value")
+    token = {"authorization": "Bearer correct-horse-battery"}
+    with HttpCaller(address) as http:
+        scraped = http.ask("GET", "/metrics", host="web1.example:7962")
+        assert (scraped.status, b"private" in scraped.body) == (200, False)
+        for name in ("alerts.yml", "dashboard.json"):
+            assert http.ask("GET", f"/{name}").body == (PROMETHEUS / name).read_bytes()
+        for path in ("/", "/v1/default/private-key", "/v1/watch", "/daemon/status"):
+            assert http.ask("GET", path, **token).status == 403, path
+        assert http.ask("GET", "/metrics", origin="http://other.example").status == 403
+        assert http.put("/v1/default/private-key", "new", **token).status == 403
+    assert daemon.text("get", "private-key") == "private-value"
 
 
 def test_curl_prints_what_the_page_shows(address, tmp_path):

@@ -115,6 +115,17 @@ async def test_changes_are_sent_at_once_as_events_with_cursors(monkeypatch):
         assert len(re.findall("(?m)^id: .+$", sent)) == 2
 
 
+async def test_the_page_learns_when_keys_expire():
+    async with site() as ask:
+        await ask("PUT", "/v1/default/lease?ttl=1h", b"v")
+        await ask("PUT", "/v1/default/plain", b"v")
+        answer = await ask("GET", "/daemon/leases?model=default&key=lease&key=plain&key=gone")
+        lease, *others = json.loads(answer.body)["expires_ms"]
+        assert lease > 0
+        assert others == [0, None]
+        assert (await ask("GET", "/daemon/leases?" + "key=k&" * 301)).status == 400
+
+
 # --- connections ---
 
 
@@ -149,7 +160,23 @@ async def test_only_open_connections_count_towards_the_limit(monkeypatch):
                 assert (await one.receive_some()).startswith(b"HTTP/1.1 200")
                 async with await streams.dial(address, insecure=False) as other:
                     assert await other.receive_some() == b"", "one too many"
-            await comes_true(lambda: web._connection_count == 0)
+            await comes_true(lambda: not any(web._connection_counts.values()))
+
+
+async def test_connections_for_metrics_have_a_limit_of_their_own(monkeypatch):
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(server, "METRICS_CONNECTIONS_MAX", 1)
+    request = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    async with a_server() as (web, listen):
+        for_metrics = await listen(partial(web._serve, only_metrics=True))
+        async with await streams.dial(for_metrics, insecure=False) as one:
+            await one.send_all(request)
+            assert (await one.receive_some()).startswith(b"HTTP/1.1 200")
+            async with await streams.dial(for_metrics, insecure=False) as other:
+                assert await other.receive_some() == b"", "one too many"
+            async with await streams.dial(await listen(web._serve), insecure=False) as other:
+                await other.send_all(request)
+                assert (await other.receive_some()).startswith(b"HTTP/1.1 200")
 
 
 async def test_over_tls_an_answer_without_a_length_ends_with_close_notify(tmp_path):
