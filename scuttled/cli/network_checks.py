@@ -29,7 +29,7 @@ from scuttled.errors import ScuttledError, TimedOut, Unavailable
 from scuttled.membership.addresses import is_for_others
 from scuttled.runtime.children import output_of
 from scuttled.storage.directory import read_peers
-from scuttled.units import format_names
+from scuttled.units import format_names, natural_key
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -151,7 +151,7 @@ def peers(context: CheckContext) -> Iterator[Symptom]:
     rows = [] if context.only_peer else context.peers
     up = [row["name"] or row["address"] for row in rows if row["state"] == "up"]
     if up:
-        yield Symptom("peers", "ok", f"linked with {format_names(up)}")
+        yield Symptom("peers", "ok", f"linked with {format_names(sorted(up, key=natural_key))}")
 
     # Find the configured peers that should be linked. One that was shut down on purpose is not
     # among the problems of the daemon.

@@ -30,7 +30,7 @@ from scuttled.protocol.messages import Times
 from scuttled.replica.scuttlebutt import Scuttlebutt
 from scuttled.replica.update import Instant, NodeId
 from scuttled.replica.version_vector import Clock
-from scuttled.units import counted, format_duration, format_names
+from scuttled.units import counted, format_duration, format_names, natural_key
 
 Condition = Callable[[Instant], Iterator[str]]
 
@@ -272,7 +272,7 @@ class WriteConcern:
         if not (missing or trouble) and (reason := next(has_caught_up(self.node, now), "")):
             message = f"saved here, but not confirmed before the timeout: {reason}"
             return TimedOut(message, hint="scuttled peers")
-        names = format_names(missing) or "the others"
+        names = format_names(sorted(missing, key=natural_key)) or "the others"
         outlook = f"can't receive it yet: {trouble}" if trouble else "will receive it later"
         return TimedOut(
             f"saved here and on {len(others) - len(missing)} of {len(others)} other members"

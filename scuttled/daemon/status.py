@@ -41,7 +41,7 @@ from scuttled.runtime import systemd
 from scuttled.runtime.machine import read_proc
 from scuttled.storage.flusher import Flusher
 from scuttled.storage.storage import Storage
-from scuttled.units import NAMED_MAX, format_bytes, format_duration, format_names
+from scuttled.units import NAMED_MAX, format_bytes, format_duration, format_names, natural_key
 from scuttled.version import __version__
 
 # --- diagnosis: missing peers, and problems that an operator should look at ---
@@ -228,10 +228,12 @@ class Diagnosis:
             return  # no other node was ever there, or all have left on purpose
         if self._is_starting(now) and not (links or reasons):
             return
-        if linked_names := sorted(link.peer.name for link in links if link.peer is not None):
+        if linked_names := [link.peer.name for link in links if link.peer is not None]:
+            linked_names.sort(key=natural_key)
             reasons.append(f"{', '.join(linked_names)} accepts no updates")
         if unlinked:
-            reasons.append(f"not linked: {format_names(sorted(map(_member_name, unlinked)))}")
+            names = sorted(map(_member_name, unlinked), key=natural_key)
+            reasons.append(f"not linked: {format_names(names)}")
         message = "; ".join(["no other node is linked: writes are not replicated", *reasons])
         yield Problem("alone", message, self._isolation_hint(unlinked, [end for _, end in refused]))
 
@@ -329,7 +331,7 @@ def waiting_deletions(node: Node, wall_ms: int) -> dict[str, Any]:
     return {
         "count": sum(model.tombstones for model in models),
         "oldest_ms": wall_ms - min(oldest.values(), default=wall_ms),
-        "held_up_by": sorted(map(_member_name, blockers)),
+        "held_up_by": sorted(map(_member_name, blockers), key=natural_key),
     }
 
 

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from scuttled.protocol.link import Link
 from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId
-from scuttled.units import format_duration, format_names
+from scuttled.units import format_duration, format_names, natural_key
 
 # If the difference between wall clock and steady clock changes by more than this, the clock was
 # set.
@@ -215,7 +215,7 @@ class Timekeeping:
 
 
 def _names(clocks: list[_PeerClock]) -> str:
-    return format_names(sorted(peer.name for peer in clocks))
+    return format_names(sorted((peer.name for peer in clocks), key=natural_key))
 
 
 def _duration(ms: float) -> str:
