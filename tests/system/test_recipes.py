@@ -33,15 +33,15 @@ NGINX = """#!/bin/sh
 exec {nginx} -e stderr -p {home} -c nginx.conf "$@"
 """
 DEPLOY = '#!/bin/sh\necho "$1" >>deployed\n'
-FLAG_READER = """
-import time
+FLAG_READER = f"""
+import math, sys
+sys.path.append({str(Path(__file__).parents[1])!r})
+from support.waiting import until
 from scuttled.client import Client
-with Client.connect() as client, client.mirror("flags/") as flags:
-    last = "nothing"
+with Client.connect() as client, client.mirror("flags/") as flags, open("flags", "w") as log:
     while True:
-        if (value := flags.get("new")) != last:
-            print(repr(last := value), file=open("flags", "a"), flush=True)
-        time.sleep(0.02)
+        print(repr(last := flags.get("new")), file=log, flush=True)
+        until(lambda: flags.get("new") != last, timeout_s=math.inf)
 """
 
 
