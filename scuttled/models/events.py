@@ -67,6 +67,11 @@ def read_event(slot: Slot) -> tuple[str, str, bytes]:
     return data[3:end].decode("utf-8", "backslashreplace"), kind, data[end:]
 
 
+def _is_event(slot: Slot) -> bool:
+    """Return False for a removal, a drop, and the options of the model."""
+    return slot.kind != DELETED and slot.slot.startswith(MARK)
+
+
 class _EventFollower(Follower):
     """Follows events, and treats a copy like its original."""
 
@@ -80,10 +85,13 @@ class _EventFollower(Follower):
     def rank(self, record: bytes, source: Source) -> tuple[Stamp, Source]:
         slot = parse(record, source)
         # Not in order: copies from npm peers, and those that clock repair has stamped earlier.
-        is_event = slot.kind != DELETED and slot.slot.startswith(MARK)
-        if is_event and life_of(source) and made_at(slot) <= slot.timestamp:
+        if _is_event(slot) and life_of(source) and made_at(slot) <= slot.timestamp:
             return stamp(made_at(slot)), made_by(slot)
         return super().rank(record, source)
+
+    def is_noted(self, slot: Slot) -> bool:
+        # An import may restore the events before a drop or a removal, under their original times.
+        return _is_event(slot)
 
     def may_be_folded(self, slot: Slot) -> bool:
         """Return True if a list that is not here may cover the original of an event."""

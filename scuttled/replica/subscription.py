@@ -74,8 +74,10 @@ class Follower:
                 continue
             self._take_folds(timestamp_of(stamp))
             for _, record, writer in self.model.log.entries(position, position + 1):  # or a hole
-                self.given.rise(source, timestamp_of(stamp))
-                return parse(record, writer)
+                slot = parse(record, writer)
+                if self.is_noted(slot):
+                    self.given.rise(source, timestamp_of(stamp))
+                return slot
         self._take_folds(inf)
         return None
 
@@ -92,6 +94,10 @@ class Follower:
     def rank(self, record: bytes, source: Source) -> tuple[Stamp, Source]:
         """Return the time and the source under which an update is ordered, and noted in `given`."""
         return Stamp(record[:STAMP_BYTES]), source
+
+    def is_noted(self, slot: Slot) -> bool:
+        """Return True if `given` moves past this update. If not, a new reader gets it again."""
+        return True
 
     def has_to_wait(self, record: bytes, source: Source) -> bool:
         """Return True if an update can't be returned yet."""

@@ -135,6 +135,30 @@ def test_events_that_their_own_author_restores_are_not_received_again():
     assert payloads(Listener(model)) == [b"1", b"2"], "a new listener has not had them"
 
 
+@pytest.mark.parametrize("loss", ["drop", "drop and options", "removal"])
+def test_a_listener_that_starts_before_an_import_receives_the_events_that_it_missed(loss):
+    model = some_events()
+    emit(model, 1)
+    first = Listener(model)
+    assert payloads(first) == [b"1"]
+    emit(model, 2, 3)
+    exported = model.to_export()
+    if loss == "removal":
+        for event in exported:
+            model.remove(event["entry"])
+    else:
+        model.drop(model.now_ms())
+    if loss == "drop and options":
+        model.set_options(model.now_ms(), keep_ms=60_000)
+    listener = Listener(model, heard=first.heard)
+    assert payloads(listener) == []
+    cursor = listener.heard
+    for event in exported:
+        model.emit(event["name"], event["payload"], event["entry"])
+    assert payloads(listener) == [b"2", b"3"]
+    assert payloads(Listener(model, heard=cursor)) == [b"2", b"3"]
+
+
 def test_events_that_two_nodes_restore_are_received_once():
     old, one, other = some_events(1), some_events(2), some_events(3)
     emit(old, 1, 2)
