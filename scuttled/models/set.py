@@ -15,7 +15,7 @@ from scuttled.models.entries import SLOT_BYTES, fresh_slot
 from scuttled.models.indexed import Groups
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import check_value
-from scuttled.replica.change import JSON, SLOT_BYTES_MAX, Slot
+from scuttled.replica.change import DELETED, JSON, SLOT_BYTES_MAX, Slot, parse
 from scuttled.strict_json import read_json
 
 TAG_BYTES = SLOT_BYTES - 1  # timestamp and source: the slot of an entry without its dot
@@ -62,6 +62,11 @@ class Set(Groups):
     def is_gone(self, slot: Slot) -> bool:
         """Return True if no other addition keeps the element in the set."""
         return not self.filled(self.group(slot.slot))
+
+    def is_change(self, position: int) -> bool:
+        """False for the removal of one addition while another keeps the element in the set."""
+        slot = parse(*self.log.entry(position))
+        return slot.kind != DELETED or self.is_gone(slot)
 
     def to_json(self) -> list[Any]:
         """Return the elements."""

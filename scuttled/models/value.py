@@ -13,7 +13,7 @@ from scuttled.models.entries import Entries
 from scuttled.models.operations import operation, reading
 from scuttled.models.payload import pack, plain_value
 from scuttled.replica.change import CLEAR, OPTIONS, Slot, parse
-from scuttled.replica.update import Source
+from scuttled.replica.update import Source, outranks
 
 HISTORY_MAX = 32
 
@@ -43,6 +43,19 @@ class Value(Entries):
         for (record, _), slot, position in ranked[: max(len(ranked) - HISTORY_MAX, 0)]:
             del self._slots[slot]
             self._free(slot, position, record)
+
+    def newer_than(self, position: int) -> list[int]:
+        """Return the log positions of the entries that outrank the one at `position`."""
+        record, source = self.log.entry(position)
+        return [
+            other
+            for slot, other in self._slots.items()
+            if slot not in (CLEAR, OPTIONS) and outranks(*self.log.entry(other), record, source)
+        ]
+
+    def is_change(self, position: int) -> bool:
+        """False for a value that arrived after a newer one, and so only entered the history."""
+        return all(other > position for other in self.newer_than(position))
 
     def newest_first(self) -> list[Slot]:
         """Return the present value, followed by earlier ones."""

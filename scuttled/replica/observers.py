@@ -91,6 +91,7 @@ class Observed(Protocol):
     @property
     def observed(self) -> "Observers": ...
     def told(self, update: Update) -> tuple[str, Any]: ...
+    def is_change(self, position: int) -> bool: ...
     def receive(self, runs: Iterable[Run], limit: Stamp) -> object: ...
     def commit(self, times: Iterable[tuple[Source, int]]) -> bool: ...
     def learn(self, packed: bytes) -> object: ...
@@ -134,6 +135,8 @@ class Observers:
         self._callbacks: dict[str, list[tuple[Callback, Callback]]] = {}
         # Updates below this log position were reported to the callbacks.
         self._cursor = model.log.end
+        # Keys whose removal is still to be reported, although the log does not show it.
+        self._gone: list[str] = []
         # True while callbacks run, so that a write by one of them does not start a second loop.
         self._notifying = False
         # The errors of callbacks since the last error was passed on.
@@ -245,20 +248,33 @@ class Observers:
     def _notify_updates(self) -> None:
         """Call the callbacks for all new updates, including those that callbacks write."""
         log = self.model.log
-        while self._callbacks and (self._cursor < log.end or log.removed):
+        while self._callbacks and (self._cursor < log.end or log.removed or self._gone):
             removed = log.removed
             log.removed = None if log.removed is None else []
             start = self._cursor
             self._cursor = log.end
-            for _, record, source in list(log.entries(start)):
+            gone, self._gone = self._gone, []
+            entries = [(*entry, self.model.is_change(entry[0])) for entry in log.entries(start)]
+            for key in gone:
+                self._fire_change(key, GONE)
+            for _, record, source, is_change in entries:
                 update = Update.of(record, source)
                 key, value = self.model.told(update)
                 self._fire("update", UpdateEvent(key, value, node_of(source).hex(), update))
-                self._fire("change", key, value)
-                self._fire(f"{KEY_EVENT_PREFIX}{key}", value)
+                if is_change:
+                    self._fire_change(key, value)
             for record, source in removed or ():
                 self._fire("removed", Update.of(record, source))
             log = self.model.log
+
+    def _fire_change(self, key: str, value: Any) -> None:
+        self._fire("change", key, value)
+        self._fire(f"{KEY_EVENT_PREFIX}{key}", value)
+
+    def note_gone(self, keys: Iterable[str]) -> None:
+        """Report these keys as gone with the next `notify`: a drop or a join removes them."""
+        if self._callbacks:
+            self._gone += keys
 
     # --- clones ---
 

@@ -155,6 +155,13 @@ class Scuttlebutt(SourceLimits, ABC):
         then be as before.
         """
 
+    def outranks_nothing(self, record: bytes, source: Source) -> bool:
+        """Return True if no replica can have dropped another update for this one.
+
+        The record is not verified, and may be invalid.
+        """
+        return False
+
     def to_json(self) -> Any:
         """Return the whole content as a JSON value. Here: the changes, in rank order."""
         return [update.change.decode("utf-8", "replace") for update in self.history(Clock())]
@@ -390,6 +397,10 @@ class Scuttlebutt(SourceLimits, ABC):
     def told(self, update: Update) -> tuple[str, Any]:
         """Return key and value of an update for events. Here: its source, and the change."""
         return source_text(update.source), update.change
+
+    def is_change(self, position: int) -> bool:
+        """Return whether the update at a log position is reported by the events `change`."""
+        return True
 
     @property
     def streams(self) -> int:

@@ -419,6 +419,7 @@ class Slots(Scuttlebutt):
 
     def vacate(self, slots: Sequence[bytes]) -> None:
         """Remove slots on this node, without a tombstone. Readers of the log have to start over."""
+        self._note_gone(self.log.entry(self._slots[slot]) for slot in slots)
         for slot in slots:
             position = self._slots[slot]
             del self._slots[slot]
@@ -426,6 +427,12 @@ class Slots(Scuttlebutt):
         if slots:
             self.log.forget_all()
             self.log.storage.require_database()
+
+    def _note_gone(self, entries: Iterable[tuple[bytes, Source]]) -> None:
+        """Have observers report the keys of entries that are about to go without a tombstone."""
+        if self.observers is not None:
+            slots = (parse(*entry) for entry in entries)
+            self.observers.note_gone(self.title(slot) for slot in slots if self.is_shown(slot, 0))
 
     def shed_deletions(self, ended_ms: float = inf, *, alone: bool) -> bool:
         """Forget all deletions and the drop at once, so that they remove nothing on other nodes.
@@ -595,7 +602,9 @@ class Slots(Scuttlebutt):
     def _apply_clear(self) -> None:
         """Remove all slots that the new CLEAR outranks."""
         record, source = self.log.entry(self._slots[CLEAR])
-        self._void = (record[:STAMP_BYTES], source)
+        self._void = void = (record[:STAMP_BYTES], source)
+        entries = (entry[1:] for entry in self.log.entries())
+        self._note_gone((old, by) for old, by in entries if (old[:STAMP_BYTES], by) < void)
         live = self.log.live
         self.log.free_below(self._void)
         if self.log.live == live:

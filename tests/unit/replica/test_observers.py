@@ -4,10 +4,12 @@ from hashlib import blake2b
 
 import pytest
 import trio
-from support.scenes import pull
+from support.scenes import WALL, node_id, pull
 from support.streams import comes_to, joined
 
-from scuttled import Clock, Events, Map, Signer, Verifier, new_author
+from scuttled import GONE, Clock, Events, Map, Set, Signer, Value, Verifier, new_author
+from scuttled.replica.hlc import Author
+from scuttled.replica.rejoin import Rejoined, join
 from scuttled.transport.keys import signing_author
 
 
@@ -115,3 +117,50 @@ def test_a_program_may_sign_and_verify_with_its_own_functions():
     for other in (one, stranger):
         pull(two, other)
     assert two.to_json() == {"k": "of a friend"}
+
+
+def two_of(kind):
+    """Two replicas. The clock of the second is a second ahead."""
+    return (kind("m", Author(node_id(n), now_ms=lambda n=n: WALL + 1000 * n)) for n in (1, 2))
+
+
+def changes_of(model):
+    changes = []
+    model.on("change", lambda key, value: changes.append((key, value)))
+    return changes
+
+
+def test_a_value_that_arrives_after_a_newer_one_is_no_change():
+    there, here = two_of(Value)
+    changes = changes_of(here)
+    there.set("older")
+    here.set("newer")
+    pull(here, there)
+    assert [value for _, value in changes] == ["newer"]
+
+
+def test_an_element_that_another_addition_keeps_is_not_reported_as_gone():
+    there, here = two_of(Set)
+    changes = changes_of(here)
+    there.add("x")
+    here.add("x")
+    pull(here, there)
+    there.remove("x")
+    pull(here, there)
+    assert changes[-1] == ("x", "x")
+
+
+@pytest.mark.parametrize("how", ["drop", "join"])
+def test_keys_that_go_without_a_tombstone_are_reported_as_gone(how):
+    there, here = two_of(Map)
+    there["k"] = 1
+    pull(here, there)
+    changes = changes_of(here)
+    if how == "drop":
+        there.drop(WALL)
+        pull(here, there)
+    else:
+        del there["k"]
+        there.collect(lambda *_: True, WALL + 5000)
+        list(join(here, there, Rejoined("m", "there", WALL)))
+    assert changes.count(("k", GONE)) == 1

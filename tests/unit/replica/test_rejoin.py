@@ -201,7 +201,7 @@ def test_callbacks_learn_of_a_join_and_an_error_of_one_loses_nothing():
     with pytest.raises(ZeroDivisionError):
         joined(model, peer)
     assert state(model) == state(peer)
-    assert seen == ["peer's", "removed"]
+    assert seen == ["a", "peer's", "removed"]
 
 
 def test_keys_in_a_report_are_bounded_in_number_and_bytes():
