@@ -21,7 +21,7 @@ from scuttled.errors import DataError, UsageError
 from scuttled.models.entries import MARK, Entries, entry_name, entry_slot, made_at, made_by
 from scuttled.models.operations import freeing, operation, reading
 from scuttled.models.payload import pack, unpack
-from scuttled.replica.change import BYTES, DELETED, KIND_NUMBERS, KINDS, Slot, parse
+from scuttled.replica.change import BYTES, DELETED, KIND_NUMBERS, KINDS, SLOT_AT, Slot, parse
 from scuttled.replica.folds import is_fold_name
 from scuttled.replica.hlc import Author
 from scuttled.replica.signatures import bridged_source
@@ -293,6 +293,11 @@ class Events(Entries):
             if len(self.copies) > COPIES_MAX:
                 self.copies.popitem(last=False)
         super()._free(slot, position, record)
+
+    def outranks_nothing(self, record: bytes, source: Source) -> bool:
+        """True for the original of an event, which is the first update in its slot."""
+        name = entry_slot(timestamp_of(record), source)
+        return record[SLOT_AT : SLOT_AT + len(name)] == name
 
     def put(self, name: str, kind: int, payload: bytes, entry: str = "") -> str:
         """Emit an event. Returns the name of its entry, which never changes."""

@@ -16,9 +16,10 @@ paper.
 a duplicate, so at most SKIPS_MAX are kept.
 
 *The commit (I3).* Entries move data; only a commit moves the receiver's clock. The sender issues
-one when the receiver lacks nothing that the sender holds: the cursor has reached the end of the
-log, and the whole log is visible. The receiver may then merge the sender's clock into its own. If
-the link drops before the commit, the receiver keeps the entries but its clock does not cover them.
+one when the receiver lacks nothing that it covers. If the cursor has reached the end of the log,
+that is the sender's clock. While writers keep ahead of the disk, it is the clock on disk, once all
+on disk was sent, and so was the successor of each hole. If the link drops before the commit, the
+receiver keeps the entries but its clock does not cover them.
 
 *Rounds.* A CLOCK starts or restarts the session: the peer forgets what it sent and reads its log
 again, starting from that clock. Each CLOCK carries a round number, and each DELTA names the round
@@ -28,6 +29,9 @@ to the new CLOCK.
 *The future (I9).* An update stamped too far ahead is refused. From then on the session applies no
 commit of this round, for any source: the sender may have left out an update that the refused one
 outranks. The session restarts once the refused update is acceptable.
+
+*Unverified updates (I4)* have the same effect, unless the data type knows that they outrank
+nothing, like new events. Commits then apply to all other sources.
 
 *Acknowledgement.* HAVE names the last DELTA that is on disk at the peer, by its cursor. `progress`
 explains how this paces the sender.
@@ -56,7 +60,7 @@ from scuttled.protocol.handshake import check_floor, rejoining_end
 from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage, Have, Reset
 from scuttled.protocol.progress import Flight, Receipts
 from scuttled.replica.arrival_log import SEGMENT_ENTRIES
-from scuttled.replica.folds import NO_FOLDS
+from scuttled.replica.folds import NO_FOLDS, is_fold_name
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
 from scuttled.replica.sources import SOURCES_MAX, check_sources, check_together
 from scuttled.replica.update import (
@@ -156,6 +160,11 @@ class Session:
         self._skips: list[tuple[int, int]] = []
         # Revision of our clock up to which the peer knows every entry.
         self._committed = 0
+        # The clock on disk is committed only when the cursor has reached `_needed_to`. Below that
+        # lie all that this round began with, and the successors of all holes below `_checked_to`.
+        self._needed_to = self._checked_to = 0
+        # The state of the disk for which such a commit was last considered.
+        self._considered = model.log.storage.on_disk
         # True if the peer asked for everything, whatever its clock covers (repair).
         self._is_repair = False
         self.flight = Flight()
@@ -168,8 +177,11 @@ class Session:
         self._void_rounds = 0
         # For each source with refused updates, the stamp that must be acceptable before they are
         # requested again: they are stamped too far ahead (I9), or not verified (I4). While it is
-        # not empty, no commit is applied.
+        # not empty, nothing is acknowledged.
         self.refused: dict[Source, Stamp] = {}
+        # The earliest timestamp of each of these sources that was refused. None if a refused update
+        # may have outranked another one at the peer: no commit is applied then.
+        self._lacks_from: dict[Source, int] | None = {}
         # Why updates were not verified; empty if all refused ones are stamped in the future.
         self.unverified_reasons: set[str] = set()
         # The part of the peer's state that has arrived so far, while RECEIVING_SNAPSHOT.
@@ -207,6 +219,7 @@ class Session:
             whole = self.their_clock.whole
         self.round += 1
         self.refused.clear()
+        self._lacks_from = {}
         self.unverified_reasons.clear()
         self.receipts.clear()
         model = self.model
@@ -255,6 +268,7 @@ class Session:
         self._their_folds |= folds.with_earlier(message.folds)
         self.cursor = self.model.log.origin
         self._committed = 0
+        self._checked_to = self.cursor
         self._skips = []
         self.flight.clear()
         self._derive_state()
@@ -282,6 +296,8 @@ class Session:
         self.state = State.WAITING
         self.staging = None
         self.complete = False
+        self._needed_to = self.model.log.end
+        self._considered = self.model.log.storage.on_disk
         if self.our_clock is None or self.their_clock is None:
             return
         if not self.has_their_folds or self._is_outdated:
@@ -369,13 +385,12 @@ class Session:
         """True while the peer may lack something, even if the in-flight window is full."""
         log = self.model.log
         visible = log.visible
+        may_commit = visible == log.end or self._considered is not log.storage.on_disk
         if self.state is State.STREAMING and self.sends:
             return self.cursor < visible or (
-                visible == log.end and self._committed < self.model.clock.revision
+                may_commit and self._committed < self.model.clock.revision
             )
-        return self.state is State.SENDING_SNAPSHOT and (
-            self.cursor < visible or visible == log.end
-        )
+        return self.state is State.SENDING_SNAPSHOT and (self.cursor < visible or may_commit)
 
     @property
     def owes_folds(self) -> bool:
@@ -424,22 +439,24 @@ class Session:
         if runs:
             updates = sum(map(len, runs.values())) if self.open else 0
             self.flight.add(start, self.cursor, size, now.mono_s, updates)
-        is_at_end = self._finish_if_at_end(stop)
         if self.state is State.SENDING_SNAPSHOT:
             end = None
             if not runs:
-                if not is_at_end:
+                clock = self._clock_sent(stop)
+                # An earlier release takes this clock for its own, so it needs the latest.
+                is_enough = clock is model.clock or self._peer_joins
+                if clock is None or not (is_enough and clock.covers_all(model.floor.items())):
                     return None
                 # The last part has the clock and the floor.
-                times, floor = model.clock.copy_times(), model.floor.copy_times()
+                times, floor = clock.copy_times(), model.floor.copy_times()
                 end = (self._for_peer(times), self._for_peer(floor))
                 self.state = State.SENT_SNAPSHOT
             return Reset(model.name, self._their_round, [*runs.items()], self.cursor, end)
         commit = None
-        if is_at_end:
+        # One frame can't hold a huge record and a long commit.
+        if size <= bytes_max and (clock := self._clock_sent(stop)) is not None:
             self._is_repair = False
-            if size <= bytes_max:  # one frame can't hold a huge record and a long commit
-                commit = self._next_commit()
+            commit = self._next_commit(clock)
         if not runs and not commit:
             return None
         # The frame holds some of the updates that a writer is waiting for.
@@ -454,10 +471,12 @@ class Session:
         if self.open and self.sends:
             stop = self.model.log.visible
             self._take({}, stop, 0)
+            clock = self.model.clock
             if self._finish_if_at_end(stop):
-                clock = self.model.clock
                 if self.theirs.covers_all(clock.since(self._committed)):
                     self._committed = clock.revision
+            elif self.cursor >= stop and not self._unknown_times(self.model.durable_clock):
+                self._considered = self.model.log.storage.on_disk
 
     def _take(self, runs: Runs, stop: int, budget: int) -> int:
         """Move the cursor on towards `stop`, add what the peer lacks to `runs`, return its size.
@@ -557,15 +576,38 @@ class Session:
         if not self.cursor >= visible == self.model.log.end:
             return False
         self._skips.clear()
+        self._checked_to = self.cursor
         return True
 
-    def _next_commit(self) -> dict[Source, int]:
-        """Return the entries of our clock that the peer's clock is not known to cover."""
-        clock = self.model.clock
+    def _clock_sent(self, visible: int) -> Clock | None:
+        """Return the clock that covers nothing that the peer lacks (I3), or None."""
+        model, log = self.model, self.model.log
+        if self._finish_if_at_end(visible):
+            return model.clock
+        if self.cursor < visible:
+            return None
+        self._considered = log.storage.on_disk
+        # The clock on disk may cover an update that was not sent, as an unsaved one replaced it.
+        if log.count_between(self._checked_to, self.cursor) < self.cursor - self._checked_to:
+            self._needed_to = log.end
+        self._checked_to = self.cursor
+        is_sent = self.cursor >= self._needed_to and not log.storage.needs_database
+        return model.durable_clock if is_sent else None
+
+    def _unknown_times(self, clock: Clock) -> dict[Source, int]:
+        """Return what the peer is not known to cover of our clock, or of that on disk."""
         theirs = self.theirs
-        commit = {s: time for s, time in clock.since(self._committed) if theirs[s] < time}
-        self._committed = clock.revision
-        theirs.merge(commit.items())
+        risen = self.model.clock.since(self._committed)
+        if clock is not self.model.clock:
+            risen = ((source, clock[source]) for source, _ in risen)
+        return {source: time for source, time in risen if theirs[source] < time}
+
+    def _next_commit(self, clock: Clock) -> dict[Source, int]:
+        """Return the commit of `clock`, and record that the peer gets it."""
+        commit = self._unknown_times(clock)
+        if clock is self.model.clock:
+            self._committed = clock.revision
+        self.theirs.merge(commit.items())
         return self._for_peer(commit)
 
     def receive_have(self, message: Have) -> None:
@@ -588,7 +630,7 @@ class Session:
     # --- receiving ---
 
     def receive_delta(self, delta: Delta, now: Instant) -> Received:
-        """Merge the updates of `delta` and, if none was refused, a commit of this round (I3, I4).
+        """Merge the updates of `delta`, and what is true here of a commit of this round (I3, I4).
 
         Returns which log positions the updates took, and what was refused. Raises
         RemoteProtocolError at an invalid record; the runs before it are kept.
@@ -601,21 +643,22 @@ class Session:
         if received.end > received.start:
             self._skip(received.start, received.end)
         if received.future:
-            self._note_refused(received)
+            self._note_refused(received, delta.runs)
         if delta.commit is not None:
             self._merge_peer_clock(delta.commit)
-        # A round with refused updates is not acknowledged, so that they are sent again.
-        if delta.round == self.round and not self.refused:
-            if delta.runs and delta.cursor:
+        if delta.round == self.round:
+            # A round with refused updates is not acknowledged, so that they are sent again.
+            if delta.runs and delta.cursor and not self.refused:
                 self.receipts.note_delta(delta.cursor, received.end)
-            if delta.commit is not None:
-                self.complete = True
+            if delta.commit is not None and self._lacks_from is not None:
+                self.complete = self.complete or not self.refused
+                commit = self._without_refused(delta.commit)
                 clock = model.clock
                 knew_all = self._committed == clock.revision
                 # A forged commit could silence a source for ever, so times too far ahead are left
                 # out (I4). Lower ones in their place would look like writes that the source has
                 # lost (see `Host.peer_clock`).
-                model.commit([entry for entry in delta.commit.items() if entry[1] <= max_time])
+                model.commit([entry for entry in commit.items() if entry[1] <= max_time])
                 self.receipts.report_clock()
                 # The commit raised our clock only by times that the peer knows.
                 if knew_all:
@@ -634,24 +677,26 @@ class Session:
             return None
         max_time = (now.wall_ms + self.max_skew_ms) * TICKS_PER_MS
         snapshot = self.staging
-        self._note_refused(snapshot.receive(message.runs, stamp(max_time)))
+        self._note_refused(snapshot.receive(message.runs, stamp(max_time)), message.runs)
         if not self.refused:
             self.receipts.note_delta(message.cursor, 0)
-        if message.end is None or self.refused:
+        if message.end is None or self._lacks_from is None:
             return None
         times, floor = message.end
         check_floor(Clock(times, self.model.folds), floor, self.model.name)
         # The peer has forgotten deletions that are stamped in the future. Our floor may not cover
         # them, so the state would lack them. The peer takes them back when its clock is right (see
         # node/clock_repair).
-        self.refused |= {source: stamp(time) for source, time in floor.items() if time > max_time}
-        if self.refused:
+        future = {source: stamp(time) for source, time in floor.items() if time > max_time}
+        self.refused |= future
+        # Our clock has to cover the floor, and must not cover a refused update.
+        if future or self._covers_refused(floor):
             return None
-        entries = (*floor.items(), *times.items())
+        entries = (*floor.items(), *self._without_refused(times).items())
         snapshot.commit([entry for entry in entries if entry[1] <= max_time])
         snapshot.floor.merge(floor.items())
         if self.their_clock is not None:
-            snapshot.clock.merge(self.their_clock.folded.items())
+            snapshot.clock.merge(self._without_refused(self.their_clock.folded).items())
         self.staging = None
         return snapshot
 
@@ -660,11 +705,39 @@ class Session:
         clock = self.model.clock
         return all(clock.covers(source, timestamp_of(max(records))) for source, records in runs)
 
-    def _note_refused(self, received: Received) -> None:
+    def _note_refused(self, received: Received, runs: Iterable[Run]) -> None:
         check_sources(len(self.refused.keys() | received.future.keys()), self.model.name)
         for source, first in received.future.items():
             self.refused[source] = min(first, self.refused.get(source, first))
         self.unverified_reasons.update(received.doubted)
+        for source, records in runs:
+            if records and source in received.future and self._lacks_from is not None:
+                are_alone = all(self.model.outranks_nothing(record, source) for record in records)
+                if received.refused or not are_alone:
+                    self._lacks_from = None
+                else:
+                    time = timestamp_of(min(records))
+                    self._lacks_from[source] = min(time, self._lacks_from.get(source, time))
+
+    def _covers_refused(self, times: dict[Source, int]) -> bool:
+        """Return True if `times`, or a fold among them, covers an update that was refused."""
+        if not self._lacks_from:
+            return False
+        clock = Clock(times, self.model.folds)
+        return any(clock.covers(source, time) for source, time in self._lacks_from.items())
+
+    def _without_refused(self, times: dict[Source, int]) -> dict[Source, int]:
+        """Return the entries of a peer's clock that cover no refused update."""
+        if not self.refused:
+            return times
+        kept = {source: time for source, time in times.items() if source not in self.refused}
+        if not self._covers_refused(kept):
+            return kept
+        # A fold lists such a source. Its other sources replace it, if there is room for them.
+        listed = Clock(kept, self.model.folds).unfolded()
+        if len(listed) + len(self.model.clock) <= SOURCES_MAX // 2:
+            kept = listed
+        return {s: time for s, time in kept.items() if not (s in self.refused or is_fold_name(s))}
 
     @property
     def why_refused(self) -> str:

@@ -131,16 +131,17 @@ def test_the_largest_record_and_the_longest_commit_fit_in_a_frame():
 # --- commits and pacing --------------------------------------------------------------------------
 
 
-def test_only_saved_updates_are_sent_and_the_commit_waits_for_the_others():
+def test_only_saved_updates_are_sent_and_committed():
     one = a_map(1, stored=True)
     put(one, "k")
     a, _ = sessions(one, a_map(2))
     assert not can_send(a)
     assert a.next_delta(PLENTY, NOW) is None
     saved(one)
+    on_disk = one.clock.copy_times()
     put(one, "j")
     delta = a.next_delta(PLENTY, NOW)
-    assert (keys(delta), delta.commit) == (["k"], None)
+    assert (keys(delta), delta.commit) == (["k"], on_disk)
     assert a.next_delta(PLENTY, NOW) is None
     saved(one)
     delta = a.next_delta(PLENTY, NOW)
