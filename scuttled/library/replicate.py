@@ -28,8 +28,8 @@ from scuttled.protocol.link import Link
 from scuttled.protocol.messages import JOINS, PROTOCOL, Code, Delta, Hello
 from scuttled.replica.rejoin import Rejoined, join
 from scuttled.replica.scuttlebutt import Received, Scuttlebutt
-from scuttled.replica.slots import Slots
-from scuttled.replica.update import Instant, NodeId
+from scuttled.replica.slots import TOMBSTONES_PER_CALL_MAX, Slots
+from scuttled.replica.update import Instant, NodeId, Source
 from scuttled.replica.version_vector import Clock
 from scuttled.runtime.error_text import only_error
 from scuttled.runtime.machine import read_clocks
@@ -44,6 +44,11 @@ RECEIVE_BYTES = 64 << 10
 DONE_MESSAGE = "both ends have all there is"
 # After `dispose`: how long to wait for the next acknowledgement of earlier updates.
 FLUSH_TIMEOUT_S = 2.0
+# While a model holds deletions or ended leases, it asks this often which of them the peer has
+# forgotten. The peer then reads its log again, so large models ask less often.
+FLOOR_S = 3.0
+PROGRAM_FLOOR_S = 60.0  # a program forgets only what a daemon has, and may know none
+FLOOR_UPDATES_PER_S = 20_000
 
 Framing = Callable[[trio.abc.Stream], trio.abc.Stream]
 
@@ -219,6 +224,9 @@ class _StreamLink:
         self._acked = -1
         # The time at which the link ends even without the acknowledgements.
         self._flush_deadline_s = math.inf
+        # When each model that holds tombstones asks for the peer's floor next (monotonic).
+        self._floor_due_s: dict[str, float] = {}
+        self._slotted = [model for model in models.values() if isinstance(model, Slots)]
 
     async def run(self) -> None:
         """Run the link until it ends. Raises what callbacks raise."""
@@ -230,8 +238,9 @@ class _StreamLink:
             model.is_private = False
         self.link.wake = self._wakeup.ring
         self.link.rearm = self._timer.rearm
-        changed = self.link.exchange.model_changed
-        subscriptions = [model.observed.readers.add(partial(changed, model)) for model in models]
+        subscriptions = [
+            model.observed.readers.add(partial(self._on_change, model)) for model in models
+        ]
         for model in models:
             model.observed.guards.add(self._check_thread)
             model.observed.closers.add(self._begin_closing)
@@ -257,6 +266,12 @@ class _StreamLink:
             with ExitStack() as events:  # if a callback raises, the other models still get theirs
                 for model in reversed(models):
                     events.callback(model.observed.fire, "unstream", model.streams)
+
+    def _on_change(self, model: Scuttlebutt) -> None:
+        self.link.exchange.model_changed(model)
+        if isinstance(model, Slots) and (model.tombstones or model.next_expiry_ms() is not None):
+            if self._cleanup_s(model, read_clocks()) < self.link.armed_s:
+                self._timer.rearm()
 
     def _check_thread(self) -> None:
         """Raise UsageError in any other thread than the one that replicates."""
@@ -355,6 +370,7 @@ class _StreamLink:
             self.done = end.code == Code.DONE if peer_has_done else end.text == DONE_MESSAGE
         if not self.synced and link.up and (self.done or self.is_caught_up()):
             self.synced = True
+            self._timer.rearm()
             if self.on_synced:
                 self.on_synced()
             if not (self.tail or self.done):
@@ -390,11 +406,44 @@ class _StreamLink:
         return self.link.ended
 
     def next_timer(self, now: Instant) -> float:
-        return min(self.link.next_timer(now), self._flush_deadline_s)
+        cleanups = (self._cleanup_s(model, now) for model in self._slotted)
+        return min(self.link.next_timer(now), self._flush_deadline_s, *cleanups)
 
     def tick(self, now: Instant) -> None:
         self.link.tick(now)
         self._close_if_flushed(now.mono_s)
+        for model in self._slotted:
+            self._clean_up(model, now)
+
+    # --- leases and deletions ---
+
+    def _cleanup_s(self, model: Slots, now: Instant) -> float:
+        """Return when `_clean_up` has something to do for a model (monotonic)."""
+        due_s = math.inf
+        if self.synced and model.tombstones and not model.keeps_deleted:
+            pause_s = PROGRAM_FLOOR_S if self.link.is_program else FLOOR_S
+            pause_s += model.log.live / FLOOR_UPDATES_PER_S
+            due_s = self._floor_due_s.setdefault(model.name, now.mono_s + pause_s)
+        else:
+            self._floor_due_s.pop(model.name, None)
+        if (end_ms := model.next_expiry_ms()) is not None:
+            due_s = min(due_s, now.mono_s + (end_ms - model.now_ms()) / 1000)
+        return due_s
+
+    def _clean_up(self, model: Slots, now: Instant) -> None:
+        """Report the leases that have ended, and ask for the peer's floor if that is due."""
+        now_ms = model.now_ms()
+        is_set_back = now_ms < model.expired_ms
+        has_revived = is_set_back and model.revive(lambda lease: lease.expires_ms > now_ms)
+        if model.expire(now_ms) or has_revived:
+            model.observed.notify()
+        if now.mono_s >= self._floor_due_s.get(model.name, math.inf):
+            del self._floor_due_s[model.name]
+            session = self.link.exchange.sessions.get(model.name)
+            # A new round repeats all that is not committed, so it must not interrupt a transfer.
+            if session and session.complete and session.flight.backlog_since_s == math.inf:
+                session.clock_due = True  # the answer is a CLOCK, which has the floor
+                self.link.exchange.model_changed(model)
 
 
 class _ModelHost(Host[Link]):
@@ -405,12 +454,13 @@ class _ModelHost(Host[Link]):
     def __init__(self, models: dict[str, Scuttlebutt], hello: Hello) -> None:
         self.models = models
         self._hello = hello
+        self._linked_s = 0.0  # when the peer's HELLO arrived (monotonic)
 
     def hello(self, now: Instant) -> Hello:
         return self._hello
 
     def establish(self, link: Link, now: Instant) -> None:
-        pass
+        self._linked_s = now.mono_s
 
     def models_to_share(self) -> Iterable[Scuttlebutt]:
         return self.models.values()
@@ -429,6 +479,12 @@ class _ModelHost(Host[Link]):
         author = model.author
         if clock[author.source] > model.clock[author.source]:
             author.renew()  # the peer knows updates that this author has lost (I5)
+        session = link.exchange.sessions[model.name]
+        if isinstance(model, Slots) and session.their_clock and not model.keeps_deleted:
+            assert link.peer is not None
+            # By the slower of both clocks, so that a wrong one removes no lease that has time left.
+            peer_ms = link.peer.wall_ms + int(1000 * (now.mono_s - self._linked_s))
+            _forget(model, Clock(session.their_clock.floor, model.folds), peer_ms)
 
     def delta_merged(
         self, link: Link, model: Scuttlebutt, delta: Delta, received: Received
@@ -450,6 +506,21 @@ class _ModelHost(Host[Link]):
                 pass
         finally:  # a callback may raise at its end
             logger.log(logging.WARNING if report.issued else logging.INFO, "%s", report.summary)
+
+
+def _forget(model: Slots, floor: Clock, peer_ms: int) -> None:
+    """Remove the deletions and ended leases below a peer's floor.
+
+    A program does not know the members, so it can't tell by itself what all of them have.
+    """
+
+    def is_stable(source: Source, time: int) -> bool:
+        return floor.covers(source, time) and model.durable_clock.covers(source, time)
+
+    before_ms = min(model.now_ms(), peer_ms)
+    calls = range(model.tombstones // TOMBSTONES_PER_CALL_MAX + 1)
+    if sum(model.collect(is_stable, before_ms) for _ in calls):
+        model.observed.notify()
 
 
 class _StreamLost(Exception):

@@ -8,7 +8,7 @@ import pytest
 import trio
 from support.waiting import until
 
-from scuttled import Log, Map, StateDirectory, replicate, save
+from scuttled import GONE, Log, Map, StateDirectory, replicate, save
 from scuttled.errors import ScuttledError
 
 
@@ -132,3 +132,26 @@ def test_a_slow_program_gets_a_deletion_although_the_first_daemon_joins(fleet, d
     way.unblock()
     until(lambda: len(model) == 50, "the program to have just the large keys")
     assert "k" not in model
+
+
+def test_a_linked_program_reports_ended_leases_and_forgets_what_the_daemon_has(fleet, daemon):
+    model, gone = Map("default"), []
+    model.on("change", lambda key, value: value is GONE and gone.append(key))
+
+    async def stay_linked():
+        with suppress(ScuttledError):
+            await replicate(model, await fleet.network.connect("program", daemon.address))
+
+    fleet.time.begin(stay_linked)
+    fleet.time.sleep(1)
+    daemon.cli("set", "long", "v", "--ttl", "1h")
+    daemon.cli("set", "short", "v", "--ttl", "2s")
+    daemon.cli("set", "deleted", "v")
+    daemon.cli("del", "deleted")
+    fleet.time.sleep(3)
+    assert gone == ["deleted", "short"]
+    fleet.time.sleep(30)
+    assert model.tombstones == 2, "other nodes may still need them"
+    fleet.time.sleep(120)
+    assert model.slot_names() == [b"long"]
+    assert "whole state" not in daemon.log()
