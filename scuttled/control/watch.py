@@ -36,6 +36,7 @@ from scuttled.client.watching import cursor_number
 from scuttled.control.operation import Event, Part, Stream
 from scuttled.errors import UsageError
 from scuttled.models.registry import check_name
+from scuttled.models.value import Value
 from scuttled.node.node import Node
 from scuttled.replica.change import CLEAR, OWN, parse
 from scuttled.replica.scuttlebutt import Scuttlebutt
@@ -48,6 +49,7 @@ from scuttled.replica.update import (
     parse_source,
     rev_text,
     source_text,
+    timestamp_of,
 )
 from scuttled.replica.version_vector import Clock
 
@@ -188,6 +190,7 @@ ROWS_MAX = 1000
 ROWS_BYTES = 128 << 10  # of values and cursors in one part of the stream
 # Log entries read for one part of the stream, so that a long search does not block the event loop.
 SCAN_ENTRIES_MAX = 10_000
+BLANK_RETRY_S = 0.25  # between two checks whether the node has caught up
 
 
 class Gap(Exception):
@@ -263,6 +266,16 @@ class LogReader:
         if forgotten >= max(self.position, self.snapshot_end, self.known_forgotten + 1):
             raise Gap(f"model {model.name} was reset, or has forgotten deletions")
 
+    def has_passed(self, model: Scuttlebutt, positions: Iterable[int]) -> bool:
+        """True if the watcher has received one of these entries of the log."""
+        for position in positions:
+            record, source = model.log.entry(position)
+            if position < self.position:
+                return True
+            if self.resume_clock and self.resume_clock.covers(timestamp_of(record), source):
+                return True
+        return False
+
     def has_clock_changes(self, model: Scuttlebutt) -> bool:
         """True if `clock_changes` may return something. This is cheap."""
         clock = model.durable_clock
@@ -336,13 +349,15 @@ class Watch(Stream):
         self._is_in_snapshot = snapshot
         self._owes_clock = False  # rows were sent that the clocks sent so far may not cover
         self._leading_rows: list[ChangeRow] = []  # come before all others: `reset` or `live`
+        # Why the watch has to start over, while it waits for a node that knows nothing yet.
+        self._gap = ""
         if after:
             try:
                 self._resume(read_cursor(after), clock or {})
                 if any(reader.resume_clock for reader in self._readers.values()):
                     self.deadline_s = resume_deadline_s
             except Gap as gap:
-                self._leading_rows.append(self._start_over(str(gap)))
+                self._note_gap(gap)
         elif snapshot:
             self._begin_snapshot()
         else:
@@ -416,14 +431,28 @@ class Watch(Stream):
             readers[name].listed = dict(clocks.get(name, {}))
         self._readers = readers
 
-    def _start_over(self, reason: str) -> ChangeRow:
+    def _note_gap(self, gap: Gap) -> None:
+        """Start over with the next part."""
+        self._gap = str(gap)
+        self.deadline_s = -math.inf
+
+    def _start_over(self) -> ChangeRow:
         """Begin a snapshot, and return the `reset` row that invalidates everything sent before."""
+        reason, self._gap = self._gap, ""
         self._begin_snapshot()
         return live_row(self._cursor())._replace(op="reset", value=reason.encode())
 
+    def _waits_for_cluster(self, now: Instant) -> bool:
+        """Return True, and set the next check, while the node knows nothing of its cluster.
+
+        A snapshot of it would say that all keys are gone.
+        """
+        is_blank = bool(self.node.catch_up.check(now)) and self.node.catch_up.is_blank
+        self.deadline_s = now.mono_s + BLANK_RETRY_S if is_blank else math.inf
+        return is_blank
+
     def _check_caught_up(self) -> None:
         """Raise Gap if this node still lacks updates that the cursor covers: they may not come."""
-        self.deadline_s = math.inf
         for name, reader in self._readers.items():
             model = self.node.models.get(name)
             if reader.resume_clock is not None and (
@@ -436,6 +465,8 @@ class Watch(Stream):
     def has_news(self, now: Instant) -> bool:
         if self._leading_rows or now.mono_s >= self.deadline_s:
             return True
+        if self._gap:
+            return False
         for model in self._models():
             reader = self._readers.get(model.name)
             if self._end(model) > (0 if reader is None else reader.position):
@@ -464,12 +495,17 @@ class Watch(Stream):
             self._log = log_of(self.node)
         rows = self._leading_rows
         self._leading_rows = []
+        if self._gap:
+            if self._waits_for_cluster(now):
+                return Part(rows)
+            rows.append(self._start_over())
         try:
-            if now.mono_s >= self.deadline_s:
+            if now.mono_s >= self.deadline_s and not self._waits_for_cluster(now):
                 self._check_caught_up()
             self._read(rows, now)
         except Gap as gap:
-            self._leading_rows = [self._start_over(str(gap))]
+            self._note_gap(gap)
+            return Part(rows)
         risen: Times = {}
         if self.durable:
             for model in self._models():
@@ -543,6 +579,8 @@ class Watch(Stream):
         at_ms = slot.timestamp // TICKS_PER_MS
         # An expiry that was reported stays valid, even if the clock is set back.
         if not has_expired and slot.shown(now.wall_ms):
+            if isinstance(model, Value) and reader.has_passed(model, model.newer_than(position)):
+                return None
             op = "set"
             kind, value = model.value(slot)
         elif not is_new:
