@@ -95,6 +95,8 @@ class Environment:
         it finds its output closed.
         """
         env = {k: v for k, v in self.environ.items() if not k.startswith(_DAEMON_VARIABLES)}
+        if args[0] == "--socket":  # so that the commands of a rule find the same daemon
+            env["SCUTTLED_SOCKET"] = args[1]
         argv = [*scuttled_command(), *args]
         child = Child(argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=env)
         assert child.stdout is not None
