@@ -22,6 +22,9 @@ _MODEL_COMMANDS = "get set del ls watch emit on call export import verify".split
 # These commands use no daemon, or that of another machine.
 _COMMANDS_WITHOUT_DAEMON = ("cert", "help", "install", "invite", "version")
 _SIGNAL_NAMES = {129: "SIGHUP", 130: "SIGINT", 143: "SIGTERM"}  # by exit code
+# Marks a SCUTTLED_MODEL that `watch` or `on` has set for a command: TYPE:MODEL:EARLIER_VALUE.
+_TRIGGER_VARIABLE = "_SCUTTLED_TRIGGER"
+_TYPES_WITHOUT_NAMES = ("counter", "log", "sequence", "value")  # users do not choose their keys
 ID_CHARS = 8  # characters of a node id, shown after a name that several nodes have
 
 
@@ -63,6 +66,12 @@ class Settings:
         environ = os.environ if environ is None else environ
         self.environ = environ
         self._environment_model = environ.get("SCUTTLED_MODEL", "").strip()
+        # In the command of `watch` or `on`: data type and name of the model that it runs for.
+        self._trigger: tuple[str, str] | None = None
+        match environ.get(_TRIGGER_VARIABLE, "").split(":", 2):
+            case [data_type, model, outer_model] if model == self._environment_model:
+                self._trigger, self._environment_model = (data_type, model), outer_model
+        self._shell_model = self._environment_model  # the default outside such a command
         self.named_model = self._environment_model  # "" if no model was named
         self.output = environ.get("SCUTTLED_OUTPUT", "").strip() or "auto"
         self.socket: str | None = None
@@ -98,6 +107,33 @@ class Settings:
     @model.setter
     def model(self, name: str) -> None:
         self.named_model = name
+        self._trigger = None
+
+    def variables_for_handler(self, model: str, data_type: str) -> dict[str, str]:
+        """Return the variables that name the model for which a command of the user runs."""
+        trigger = f"{data_type}:{model}:{self._shell_model}"
+        return {"SCUTTLED_MODEL": model, _TRIGGER_VARIABLE: trigger}
+
+    def choose_model(self, command: str, key: object) -> None:
+        """Set the default model of a command. `key` is its argument KEY, if it has one.
+
+        In the command of `watch` or `on`, that is the model of the change if the command can be
+        meant for it. Otherwise it is the default outside.
+        """
+        if self._trigger is None:
+            return
+        data_type, model = self._trigger
+        if command in ("emit", "on"):
+            fits = data_type == "events"
+        elif data_type == "events":
+            fits = command == "call"
+        elif command in ("set", "del"):
+            fits = data_type == "map"
+        elif command == "get" and data_type in _TYPES_WITHOUT_NAMES:
+            fits = key in (None, self.environ.get("SCUTTLED_KEY"))
+        else:
+            fits = True
+        self.named_model = self._environment_model = model if fits else self._shell_model
 
     @property
     def events_model(self) -> str:
