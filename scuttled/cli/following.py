@@ -17,12 +17,12 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import FrameType
-from typing import IO, TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, TypeVar
 
 from scuttled.cli.declaration import option
 from scuttled.cli.files import wait_ready
 from scuttled.cli.settings import Settings
-from scuttled.client.client import Client, Stream
+from scuttled.client.client import TIMEOUT_S, Client, Stream
 from scuttled.client.rows import StreamPart
 from scuttled.client.watching import Reconnection, StreamEnded
 from scuttled.errors import Exit, ScuttledError, Stopped, StorageError, TimedOut, UsageError
@@ -86,6 +86,7 @@ class DeferredSignals:
         within_s: float,
         output: IO[bytes] | None = None,
         is_long: Callable[[int], None] = lambda target: None,
+        before_start: Callable[[], None] | None = None,
     ) -> int:
         """Run a command of the user with `value` on its standard input, and return its exit code.
 
@@ -94,7 +95,7 @@ class DeferredSignals:
         it. A command that was killed by signal N has the code 128 + N, as in a shell. `output`
         receives standard output and error of the command; by default it inherits those of this
         process. `is_long` is called once if it takes longer than LONG_S, with the id that `kill`
-        needs.
+        needs. `before_start` is called in the new process.
 
         Raises UsageError if the command cannot be started, and TimedOut if it was ended because it
         took longer than `within_s`. 0 is no limit.
@@ -113,6 +114,7 @@ class DeferredSignals:
                 stdout=output,
                 stderr=None if output is None else STDOUT,
                 env={**os.environ, **environ},
+                preexec_fn=before_start,
             )
         except OSError as error:
             raise UsageError(f"cannot run {argv[0]!r}: {error.strerror}") from error
@@ -122,7 +124,8 @@ class DeferredSignals:
             for number in self._received[received_before:]:  # they came while it was started
                 self._forward(number)
             code = child.finish(value, within_s if 0 < within_s < _LIMIT_S_MAX else None)
-            if code is None:
+            # Nothing of an interrupted run may be left when it is repeated.
+            if code is None or (code and self._received and not child.shares_terminal):
                 child.end()
         finally:
             self._child = None
@@ -137,6 +140,12 @@ class DeferredSignals:
         """Raise Stopped if a signal came since the last wait."""
         if self._received:
             raise Stopped(self._received[0])
+
+    def check_output(self) -> None:
+        """Like `check`, and raise BrokenPipeError if the reader of stdout has closed it."""
+        self.check()
+        if sys.stdout is not None:
+            self.wait_for(None, 0.0)
 
     def wait_for(self, socket_fd: int | None, until: float | None = None) -> bool:
         """Wait until a socket is readable, or only until a deadline if `socket_fd` is None.
@@ -227,6 +236,7 @@ def stdout_fd() -> int:
 
 NO_RECONNECT = option("--no-reconnect", "Exit with 69 if the daemon stops; do not wait for it.")
 
+T = TypeVar("T")
 OpenStream = Callable[[Client], Stream]  # sends the request for the rows after the last one handled
 
 
@@ -270,6 +280,26 @@ def follow_stream(
                 yield None
                 if not absence.pause(error, until):
                     return
+
+
+def ask_patiently(
+    settings: Settings,
+    signals: DeferredSignals,
+    ask: Callable[[Client], T],
+    *,
+    until: float | None,
+    reconnect: bool,
+) -> T:
+    """Return the result of `ask` on a connection beside a stream. Waits as `follow_stream` does."""
+    absence = Outage(settings, signals)
+    while True:
+        try:
+            with signals.interruptible():
+                with Client.connect(settings.paths(), settings.timeout_s or TIMEOUT_S) as client:
+                    return ask(client)
+        except ScuttledError as error:
+            if not (reconnect and absence.pause(error, until)):
+                raise
 
 
 class Outage:

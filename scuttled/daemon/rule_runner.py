@@ -3,7 +3,7 @@
 Each rule is a separate process that runs the same command as a person would: `scuttled render` or
 `scuttled watch`. So a slow template or command does not affect gossip. A process that ends is
 started again with backoff. Its output goes to the log. `status` shows a problem for
-each file that can't be written.
+each file that can't be written, and for each command whose last run has failed.
 """
 
 import hashlib
@@ -29,6 +29,7 @@ STEADY_S = 60.0  # after a run of this length, the next pause is short again
 # Subdirectory of the state directory with one cursor file per `[[on]]` rule. The cursor records
 # which changes and events the rule has handled.
 CURSOR_DIR = "on"
+_RUN_REPORT = '{"v":1,"run":'  # how `on` and `watch` begin a report on their command
 
 Rule = RenderRule | OnRule
 
@@ -89,6 +90,8 @@ class RuleRunner:
                 else:
                     cursor = str(self._cursor_dir / _cursor_name(rule)) if self._cursor_dir else ""
                     args = rule.arguments(cursor)
+                    if "--from-now" not in args[: (end := args.index("--"))]:
+                        args.insert(end, "--from-now")
                 try:
                     code = await self._environment.run_scuttled(
                         ["--socket", self._socket, *args], partial(self._on_output, rule)
@@ -116,7 +119,7 @@ class RuleRunner:
             if any(isinstance(rule, OnRule) for rule in self._rules):
                 self._cursor_dir.mkdir(mode=0o700, exist_ok=True)
             for path in self._cursor_dir.glob("*"):
-                if path.name not in names:
+                if path.name.lstrip(".").partition(".")[0] not in names:  # also .NAME.run
                     path.unlink()
         except OSError as error:  # a rule that needs such a file reports the error, too
             logger.warning("can't clean up %s: %s", self._cursor_dir, error.strerror)
@@ -125,6 +128,9 @@ class RuleRunner:
 
     def _on_output(self, rule: Rule, is_stderr: bool, line: str) -> None:
         """Log a line that the process of `rule` wrote, or update the state of the rule from it."""
+        if (start := line.rfind(_RUN_REPORT)) > 0:  # the command has not ended its last line
+            self._on_output(rule, is_stderr, line[:start])
+            line = line[start:]
         fields = read_object(line)
         if "v" not in fields:  # the output of a user's command, which may be JSON, too
             fields = {}
@@ -145,6 +151,8 @@ class RuleRunner:
             if result == "written":
                 logger.info("%s: written", rule)
         elif is_failure or result in ("failed", "long"):
+            if isinstance(rule, OnRule):
+                hint = hint or "scuttled logs"
             self._failures[rule] = (message, hint)
             logger.warning("%s: %s", rule, message)
         elif is_fatal:

@@ -13,13 +13,14 @@ from subprocess import DEVNULL as DEVNULL
 from subprocess import PIPE as PIPE
 from subprocess import STDOUT as STDOUT
 from subprocess import Popen, TimeoutExpired
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 # The signals that stop a child, each with the seconds to wait after it. A second SIGTERM makes
 # `scuttled on` kill the program that it runs, which has its own group.
 STOP_SIGNALS = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5.0))
 POLL_S = 0.02  # interval of checks whether it has ended
+_BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
 
 class Child(Popen[bytes]):
@@ -62,14 +63,9 @@ class Child(Popen[bytes]):
 
         A process may remain: one that waits for a dead disk cannot be killed.
         """
-        for signum, timeout_s in STOP_SIGNALS:
-            deadline = time.monotonic() + timeout_s
-            with suppress(OSError):  # no process is left, or it belongs to another user
-                os.kill(self.target, signum)
-                while time.monotonic() < deadline:
-                    self.poll()  # reap the child, since a zombie still counts as a process
-                    os.kill(self.target, 0)  # raises once the whole group is gone
-                    yield
+        for _ in _stop_steps(self.target):
+            self.poll()  # reap the child, since a zombie still counts as a process
+            yield
 
     def end(self) -> None:
         """Stop the child and its descendants, and block until they are gone; see `stop_steps`."""
@@ -78,6 +74,57 @@ class Child(Popen[bytes]):
 
 
 _children: WeakSet[Child] = WeakSet()
+
+
+def _stop_steps(target: int) -> Iterator[None]:
+    """Send STOP_SIGNALS to a process or a group, and yield while it exists."""
+    for signum, timeout_s in STOP_SIGNALS:
+        deadline = time.monotonic() + timeout_s
+        with suppress(OSError):  # no process is left, or it belongs to another user
+            os.kill(target, signum)
+            while time.monotonic() < deadline:
+                os.kill(target, 0)  # raises once the whole group is gone
+                yield
+
+
+class Orphan(NamedTuple):
+    """The child of a process that was killed."""
+
+    pid: int
+    birth: str  # differs for a later process with the same id
+
+    @classmethod
+    def find(cls, description: str) -> "Orphan | None":
+        """Return the process that made `description` by `describe_self`, if it is still running."""
+        pid, _, birth = description.strip().partition(" ")
+        orphan = cls(int(pid), birth) if pid.isdecimal() and birth else None
+        return orphan if orphan is not None and orphan.is_running() else None
+
+    def is_running(self) -> bool:
+        return _birth(self.pid) == self.birth
+
+    def end(self) -> None:
+        """Stop it, with its descendants if it leads a group. Blocks until it is gone."""
+        with suppress(ProcessLookupError):
+            for _ in _stop_steps(-self.pid if os.getpgid(self.pid) == self.pid else self.pid):
+                if not self.is_running():
+                    return
+                time.sleep(POLL_S)
+
+
+def describe_self() -> str:
+    """Return a line by which `Orphan.find` finds this process."""
+    return f"{os.getpid()} {_birth(os.getpid())}"
+
+
+def _birth(pid: int) -> str:
+    """Return the boot and the time at which a process began; "" if it has ended, or is hidden."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as stat, open(_BOOT_ID, "rb") as boot:
+            state, *fields = stat.read().rpartition(b")")[2].split()
+            return "" if state == b"Z" else (b"%s:%s" % (boot.read().strip(), fields[18])).decode()
+    except (OSError, ValueError):
+        return ""
 
 
 def output_of(argv: Sequence[str], within_s: float) -> bytes | None:

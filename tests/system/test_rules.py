@@ -1,8 +1,11 @@
 """Rules of a daemon start commands that follow its state."""
 
 import os
+import shlex
 
 from support.waiting import until
+
+from scuttled.runtime.children import scuttled_command
 
 
 def has(path, text):
@@ -31,7 +34,7 @@ run = 'echo "$SCUTTLED_OP $SCUTTLED_KEY $(cat)" >> {tmp_path}/changes'
     daemon.cli("set", "svc/web/a", "1")
     until(lambda: has(tmp_path / "out", "1"), "a change")
     places = daemon.data / "on"
-    until(lambda: places.exists() and len(os.listdir(places)) == 2, "the places to go on from")
+    until(lambda: places.exists() and len([*places.glob("[!.]*")]) == 2, "the places to go on from")
     daemon.cli("emit", "deployed", "v1")
     until(lambda: has(tmp_path / "events", "v1\n"), "an event")
     daemon.cli("del", "svc/web/a")
@@ -53,3 +56,31 @@ run = 'echo "$SCUTTLED_OP $SCUTTLED_KEY $(cat)" >> {tmp_path}/changes'
     assert daemon.json("reload")[0]["result"] == "applied"
     until(lambda: daemon.ask("status")["healthy"], "a rule that is gone to be no problem")
     assert daemon.stop() == 0
+
+
+def test_the_command_of_a_rule_uses_its_daemon_and_outlives_it_without_a_repeat(fleet, tmp_path):
+    os.mkfifo(gate := tmp_path / "gate")
+    script, ran = tmp_path / "deploy", tmp_path / "ran"
+    script.write_text(f"""
+        version=$(cat); echo $version >> {ran}
+        [ $version != slow ] || exec cat {gate} > /dev/null
+        {shlex.join(scuttled_command())} get $version
+    """)
+    config = tmp_path / "scuttled.toml"
+    config.write_text(f'[[on]]\nevents = ["deploy"]\nrun = "sh {script}"\n')
+    daemon = fleet.daemon("a", args=["--config", str(config)])
+    until(lambda: [*daemon.data.glob("on/[!.]*")], "the cursor")
+    daemon.cli("emit", "deploy", "missing")
+    until(lambda: daemon.ask("status")["problems"], "a problem")
+    problem = "on deploy: /bin/sh exited with 1 for event 'deploy'"
+    assert daemon.ask("status")["problems"] == [problem]
+    daemon.cli("set", "present", "without a newline")
+    daemon.cli("emit", "deploy", "present")
+    until(lambda: daemon.ask("status")["healthy"], "a run that succeeds")
+
+    daemon.cli("emit", "deploy", "slow")
+    with gate.open("w"):  # the command runs until this is closed
+        daemon.kill9()
+        daemon.start().cli("emit", "deploy", "present")
+        until(lambda: "waiting for another process" in daemon.log(), "the wait")
+    until(lambda: has(ran, "missing\npresent\nslow\npresent\n"), "the next event")

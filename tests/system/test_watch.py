@@ -1,5 +1,6 @@
 """Watches that are interrupted or killed while they write, or lose their reader."""
 
+import os
 import random
 import signal
 
@@ -69,3 +70,21 @@ def test_a_command_that_a_signal_cut_short_is_run_again_next_time(shared, model,
         assert tail.end(signal.SIGTERM) == []
         assert tail.process.returncode == 143
     assert keys_of(shared.text("watch", *options, "--once").splitlines()) == ["00002"]
+
+
+def test_a_repeat_waits_for_the_run_that_outlived_its_listener(shared, model, tmp_path):
+    shared.cli("-m", model, "emit", "deploy", "v1")
+    os.mkfifo(gate := tmp_path / "gate")
+    script = f"""echo begin $SCUTTLED_ATTEMPT >> {tmp_path}/ran
+        [ $SCUTTLED_ATTEMPT = 2 ] || {{ kill -9 $PPID; read line < {gate}; }}
+        echo end >> {tmp_path}/ran"""
+    on = ["-m", model, "on", "--once", "--cursor-file", str(tmp_path / "cursor")]
+    with shared.tail(*on, "--", "sh", "-c", script) as first:
+        assert first.process.wait(PATIENCE_S) == -signal.SIGKILL
+        with shared.tail(*on, "--", "sh", "-c", script) as second:
+            try:
+                until(lambda: "waiting for an interrupted run" in second.said(), "the wait")
+            finally:
+                gate.write_text("go\n")
+            assert second.process.wait(PATIENCE_S) == 0
+    assert (tmp_path / "ran").read_text().splitlines() == ["begin 1", "end", "begin 2", "end"]

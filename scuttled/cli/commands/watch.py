@@ -3,10 +3,11 @@
 import math
 import os
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from shlex import quote
-from typing import Any
+from typing import Any, TypeVar
 from zlib import crc32
 
 from scuttled.cli import files, output
@@ -14,14 +15,17 @@ from scuttled.cli.declaration import POSITIVE, argument, command, option, second
 from scuttled.cli.following import (
     CHUNK_BYTES,
     NO_RECONNECT,
-    SLOW_COMMAND_S,
     DeferredSignals,
     OpenStream,
+    ask_patiently,
     follow_stream,
 )
 from scuttled.cli.formatting import clock_time, escape
+from scuttled.cli.handler import Handler
+from scuttled.cli.known_keys import KEYS_MAX, Key, KnownKeys
 from scuttled.cli.model_keys import find_similar
 from scuttled.cli.settings import Settings
+from scuttled.cli.start_time import StartTime
 from scuttled.client.client import Client, Stream
 from scuttled.client.json_form import CHANGES, change_fields, reason, revision
 from scuttled.client.patterns import is_pattern, unescaped
@@ -37,6 +41,8 @@ from scuttled.errors import (
     UsageError,
 )
 from scuttled.units import format_duration
+
+T = TypeVar("T")
 
 
 def _stream_options(noun: str, cursor_file_help: str) -> dict[str, Any]:
@@ -68,6 +74,7 @@ def watch(
     settings: Settings,
     patterns: tuple[str, ...] = argument("[PATTERN...]", blank=True, complete="patterns"),
     snapshot: bool = option("--snapshot", "Start with the current keys and a line `live`."),
+    from_now: bool = option("--from-now", "Skip older changes that arrive from other nodes."),
     all_models: bool = option("--all-models", "Watch all models except system models."),
     **options: Any,
 ) -> None:
@@ -86,9 +93,10 @@ def watch(
     may be skipped. On the node that issued it, no change is repeated.
 
     With -- CMD it runs CMD for each change, one at a time, with the value on standard input and
-    SCUTTLED_OP, _KEY, _NODE, _REV and _MODEL in the environment. If CMD fails, this is reported and
-    the change counts as handled, unless a signal to `watch` ended CMD. The cursor is saved after
-    each run, so the last change may be handled again after `watch` itself is killed (-9).
+    SCUTTLED_OP, _KEY, _NODE, _REV, _MODEL and _ATTEMPT in the environment. After a `reset`, CMD
+    gets a `del` for each key that is gone. If CMD fails, this is reported and the change counts as
+    handled. With --cursor-file, a command that was interrupted runs again at the next start, after
+    its first run has ended: 3 times in all at most, counted in SCUTTLED_ATTEMPT.
 
     Examples:
         scuttled watch
@@ -98,10 +106,11 @@ def watch(
         scuttled watch --cursor-file ~/seen.cursor >> changes.tsv
         scuttled watch svc/ -- sh -c 'echo "$SCUTTLED_OP $SCUTTLED_KEY: $(cat)"'
     """
+    if snapshot and from_now:
+        raise UsageError("--snapshot and --from-now cannot be used together")
+    model = "" if all_models else settings.model
     cursor_file = CursorFile(options["cursor_file"])
-    start = cursor_file.read() or options["after"] or ""
-    position = cursor_file.position(start, in_snapshot=snapshot and not start)
-    follower = _Follower(settings, options, cursor_file, position, shows_model=all_models)
+    follower = _Follower(settings, options, cursor_file, shows_model=all_models)
 
     # Single keys, which may be mistyped. They are looked up once, not after each reconnection.
     unchecked = [] if all_models else [p for p in patterns if p and not is_pattern(p)]
@@ -110,7 +119,7 @@ def watch(
         stream = client.stream(
             "watch",
             live=True,
-            model="" if all_models else settings.model,
+            model=model,
             patterns=list(patterns),
             **follower.position.fields(),
         )
@@ -119,7 +128,24 @@ def watch(
             unchecked.clear()
         return stream
 
-    follower.follow(open_stream)
+    with follower.alone():
+        saved = cursor_file.read()
+        start = saved or options["after"] or ""
+        follower.position = cursor_file.position(start, in_snapshot=snapshot and not start)
+        if saved:
+            follower.start_time.resume()
+        elif from_now and not start:
+            follower.start_time.begin(settings.request("status"))
+        else:
+            follower.start_time.forget()
+        if settings.argv:
+            follower.keys = keys = KnownKeys(cursor_file.beside("keys"))
+            if not (saved and keys.resume()):
+                with settings.connect() as client:
+                    keys.begin(_present_keys(client, model, patterns))
+            elif keys.in_doubt():  # the last run ended within a snapshot
+                follower.position = follower.position._replace(in_snapshot=True)
+        follower.follow(open_stream)
 
 
 def _suggest_similar_keys(settings: Settings, keys: list[str]) -> None:
@@ -162,7 +188,12 @@ def on(
     With -- CMD it runs CMD for each event, one at a time, with the payload on standard input and
     the name in SCUTTLED_KEY.
 
-    If the cursor file is empty, --from-now skips the events that are older than the file.
+    A command that fails is not repeated. With --cursor-file, one that was interrupted runs again at
+    the next start, after its first run has ended: 3 times in all at most, counted in
+    SCUTTLED_ATTEMPT.
+
+    Without --cursor-file, or with --from-now, it skips older events even if the node receives them
+    later. If the cursor file is empty, --from-now skips the events that are older than the file.
 
     Examples:
         scuttled on deployed
@@ -175,21 +206,8 @@ def on(
     if sum([everything, after is not None, path is not None]) > 1:
         raise UsageError("--all, --after and --cursor-file cannot be used together")
     cursor_file = CursorFile(path)
-    if from_now and cursor_file.is_new():
-        # Start after the last existing event. The first row of this stream has its cursor.
-        with settings.connect() as client:
-            stream = client.stream("on", model=settings.events_model, names=[], cursor_first=True)
-            end_cursor = ChangeRow.of(next(stream)[0]).cursor
-        cursor_file.write(end_cursor)
-
-    # A start of "" selects all events that were ever emitted, and None only new ones.
-    start = cursor_file.read() if path or everything else after
-    position = cursor_file.position(start or "")
-    follower = _Follower(settings, options, cursor_file, position, noun="event")
-    if from_now and path and not start:
-        # The file is from mktemp, from an older version that saw no event, or was emptied by a
-        # power cut. In each case, the listener was there when the file was written.
-        follower.past_ms = 1000 * os.path.getmtime(path)
+    follower = _Follower(settings, options, cursor_file, noun="event")
+    start: str | None  # "" selects all events that were ever emitted, and None only new ones
 
     def open_stream(client: Client) -> Stream:
         cursor = follower.cursor_at(follower.position) or start
@@ -203,7 +221,29 @@ def on(
             cursor_first=cursor is None,
         )
 
-    follower.follow(open_stream)
+    with follower.alone():
+        start = cursor_file.read() if path or everything else after
+        if from_now and cursor_file.is_new():
+            # Start after the last existing event. The first row of this stream has its cursor.
+            with settings.connect() as client:
+                follower.start_time.begin(client.request("status"))
+                model = settings.events_model
+                stream = client.stream("on", model=model, names=[], cursor_first=True)
+                start = ChangeRow.of(next(stream)[0]).cursor
+            cursor_file.write(start)
+        elif from_now and path and not start:
+            # The file is from mktemp, from an older version that saw no event, or was emptied by a
+            # power cut. In each case, the listener was there when the file was written.
+            follower.past_ms = 1000 * os.path.getmtime(path)
+            follower.start_time.begin(settings.request("status"), int(follower.past_ms))
+        elif start is None:
+            follower.start_time.begin(settings.request("status"))
+        elif start:
+            follower.start_time.resume()
+        else:
+            follower.start_time.forget()
+        follower.position = cursor_file.position(start or "")
+        follower.follow(open_stream)
 
 
 # --- the cursor file ---
@@ -267,6 +307,13 @@ class CursorFile:
         if cursor and cursor != self._saved:
             self.write(cursor)
 
+    def beside(self, suffix: str) -> str | None:
+        """Return the path of a hidden file that belongs to this one, unless this is a device."""
+        if self.path is None or not (self.is_new() or os.path.isfile(self.path)):
+            return None
+        folder, name = os.path.split(os.path.realpath(self.path))
+        return os.path.join(folder, f".{name}.{suffix}") if os.path.isdir(folder) else None
+
     def is_new(self) -> bool:
         """Return True if a cursor file was named and does not exist yet."""
         return self.path is not None and not os.path.exists(self.path)
@@ -289,7 +336,6 @@ def _checksum_line(cursor: bytes) -> bytes:
 
 # SGR parameters of the colour of each operation.
 _STYLES = {"set": "32", "del": "31", "expire": "33", "event": "36", "reset": "35", "live": "2"}
-_COMMAND_TIMEOUT_S = 86400.0  # default of --command-timeout
 
 # A JSON line omits a longer clock (about 180 sources). A cursor file always has the clock.
 _CLOCK_CHARS_MAX = 8192
@@ -308,16 +354,15 @@ class _Follower:
         settings: Settings,
         options: dict[str, Any],
         cursor_file: CursorFile,
-        start: WatchPosition,
         *,
         noun: str = "change",
         shows_model: bool = False,
     ) -> None:
-        """Continue at `start`. `options` are those of `_stream_options`."""
+        """`options` are those of `_stream_options`."""
         self.settings = settings
         self.options = options
         self.cursor_file = cursor_file
-        self.position = start  # everything before it is handled
+        self.position = WatchPosition()  # everything before it is handled
         self.noun = noun  # what messages call an item of the stream
         self.shows_model = shows_model  # True if lines name the model of a change
         self.signals = DeferredSignals()
@@ -329,7 +374,20 @@ class _Follower:
         self.exit_code = 0  # exit code of the last run of CMD
         self.save_failed = False  # True while the cursor could not be saved
         # The clock that was last formatted, and its text. Consecutive rows often share a clock.
-        self.formatted_clock = start.clock, clocks_text(start.clock)
+        self.formatted_clock = self.position.clock, ""
+        for_s = options["for_s"]
+        self.deadline = None if for_s is None else time.monotonic() + for_s
+        self.handler = Handler(settings, self.signals, options["command_s"])
+        self.start_time = StartTime(
+            cursor_file.beside("since"), lambda: self._ask(lambda client: client.request("status"))
+        )
+        self.keys: KnownKeys | None = None  # only for the command of a watch
+        self.types: dict[str, str] = {}  # the data type of each model
+
+    def alone(self) -> AbstractContextManager[None]:
+        """Return a context in which no other process runs commands for this cursor file."""
+        path = self.cursor_file.beside("run") if self.settings.argv else None
+        return self.handler.alone(path, self.deadline)
 
     def cursor_at(self, position: WatchPosition, *, clock_chars_max: float = math.inf) -> str:
         """Return a position as text: the cursor of its row, and its clock unless too long."""
@@ -344,17 +402,21 @@ class _Follower:
 
         The position is saved in any case, also after an error.
         """
-        for_s = self.options["for_s"]
-        deadline = None if for_s is None else time.monotonic() + for_s
-        reconnect = not self.options["no_reconnect"]
+        deadline, reconnect = self.deadline, not self.options["no_reconnect"]
         handle = self._run_commands if self.settings.argv else self._write_lines
+
+        def reopen(client: Client) -> Stream:
+            self.start_time.connected()
+            return open_stream(client)
+
         with self.cursor_file.errors_with_path(), self.signals.installed():
             try:
                 for part in follow_stream(
-                    self.settings, self.signals, open_stream, until=deadline, reconnect=reconnect
+                    self.settings, self.signals, reopen, until=deadline, reconnect=reconnect
                 ):
                     if part is None:  # idle: everything that has arrived is handled
                         self._save_cursor()
+                        self.start_time.note_idle()
                     elif part.rows:
                         handle(self._rows_with_positions(part))
                     else:  # only the clock rose, and everything that it covers is handled
@@ -364,21 +426,32 @@ class _Follower:
             finally:
                 self._save_cursor(last=True)
         if not self.handled:
-            raise TimedOut(f"no {self.noun} in {format_duration(for_s or 0)}")
+            raise TimedOut(f"no {self.noun} in {format_duration(self.options['for_s'] or 0)}")
         if self.options["once"]:
             raise Exit(self.exit_code)
 
     def _is_at_limit(self) -> bool:
         return self.limit is not None and self.handled >= self.limit
 
-    def _rows_with_positions(self, part: StreamPart) -> Iterator[tuple[ChangeRow, WatchPosition]]:
-        """Yield the rows of a part, each with the position after it, up to the limit of -n."""
+    def _rows_with_positions(
+        self, part: StreamPart
+    ) -> Iterator[tuple[ChangeRow | None, WatchPosition]]:
+        """Yield the rows of a part, each with the position after it, up to the limit of -n.
+
+        A row that is skipped is None.
+        """
         position = self.position
         for number, fields in enumerate(part.rows, 1):
             if self._is_at_limit():
                 return
             row = ChangeRow.of(fields)
             is_start = position.is_new and row.op == "live"
+            if row.op == "live" and self.keys is not None:
+                for removal in self._removals(row):
+                    self.handled += 1
+                    yield removal, position
+                    if self._is_at_limit():
+                        return
             position = position.after(row)
             if number == len(part.rows):  # the clock of a part holds only after its last row
                 position = position.covering(part.clock)
@@ -386,13 +459,18 @@ class _Follower:
             if is_start or is_past:  # the row only provides the cursor
                 self.position = position
                 continue
+            if row.op in CHANGES and self.start_time.is_past(row):
+                if self.keys is not None:
+                    self.keys.note(row.op, row.model, row.key)
+                yield None, position
+                continue
             if not self.has_begun:
                 # A command whose position can't be saved would run again at each start.
                 self._save_cursor(first=True)
                 self.has_begun = True
-            yield row, position
             if row.op in CHANGES:
                 self.handled += 1
+            yield row, position
 
     def _save_cursor(self, *, first: bool = False, last: bool = False) -> None:
         """Save the cursor if it has moved; the `first` call always saves it. Raises CantCreate.
@@ -414,18 +492,19 @@ class _Follower:
 
     # -- lines
 
-    def _write_lines(self, rows: Iterable[tuple[ChangeRow, WatchPosition]]) -> None:
+    def _write_lines(self, rows: Iterable[tuple[ChangeRow | None, WatchPosition]]) -> None:
         """Write rows as whole lines, in chunks that a pipe takes at once."""
         chunk = b""
-        chunk_end = self.position  # after the last row of the chunk
+        chunk_end = start = self.position  # after the last row of the chunk
         for row, position in rows:
-            line = self._format_row(row, position).encode("utf-8", "surrogateescape")
+            text = "" if row is None else self._format_row(row, position)
+            line = text.encode("utf-8", "surrogateescape")
             if chunk and len(chunk) + len(line) > CHUNK_BYTES:
                 self._write_chunk(chunk, chunk_end)
                 chunk = b""
             chunk += line
             chunk_end = position
-        if chunk:
+        if chunk_end is not start:
             self._write_chunk(chunk, chunk_end)
 
     def _write_chunk(self, chunk: bytes, chunk_end: WatchPosition) -> None:
@@ -469,65 +548,68 @@ class _Follower:
 
     # -- runs of CMD
 
-    def _run_commands(self, rows: Iterable[tuple[ChangeRow, WatchPosition]]) -> None:
+    def _run_commands(self, rows: Iterable[tuple[ChangeRow | None, WatchPosition]]) -> None:
         """Run CMD for each change, and save the position after it, since runs may be long."""
         for row, position in rows:
+            if row is None:
+                self.position = position
+                continue
             if row.op in CHANGES:
-                self._run_command(row)
+                data_type = "events" if row.op == "event" else self._type_of(row.model)
+                variables = self.settings.variables_for_handler(row.model, data_type)
+                self.exit_code = self.handler.run(row, variables)
             elif row.op == "reset":
                 self.settings.say(f"scuttled: starting over: {reason(row)}")
+                if self.keys is not None and self.keys.is_full:
+                    message = f"only the removal of the first {KEYS_MAX:,} keys can be noticed"
+                    self.settings.say(f"scuttled: {message}")
+            if self.keys is not None:
+                self.keys.note(row.op, row.model, row.key)
             self.position = position
             self._save_cursor()
-            self.signals.check()
+            if row.op in CHANGES:
+                self.handler.note_handled()
+            if not self._is_at_limit():
+                self.signals.check_output()
 
-    def _run_command(self, row: ChangeRow) -> None:
-        """Run CMD for one change.
+    def _type_of(self, model: str) -> str:
+        """Return the data type of a model. Without an answer, it is taken for a map."""
+        if model not in self.types:
+            with suppress(ScuttledError):
+                info = self._ask(lambda client: client.request("model_info", model=model), False)
+                self.types[model] = info["type"]
+        return self.types.get(model, "map")
 
-        A command that hangs holds up all later changes, so each run is limited in time. If the user
-        has set no limit, a long run is reported.
-        """
-        argv, limit_s = self.settings.argv, self.options["command_s"]
-        within_s = _COMMAND_TIMEOUT_S if limit_s is None else limit_s
-        node, _ = revision(row.rev)
-        fields = {"OP": row.op, "MODEL": row.model, "KEY": row.key, "NODE": node, "REV": row.rev}
-        environ = {f"SCUTTLED_{name}": text.replace("\0", "\\x00") for name, text in fields.items()}
-        change = f"{row.op} {row.key!r}"
-        is_long = False
+    def _removals(self, live: ChangeRow) -> Iterator[ChangeRow]:
+        """Yield a `del` for each key that was missing from the snapshot that `live` ends."""
+        assert self.keys is not None
+        for model, key in self.keys.in_doubt():
+            # A key that was written during the snapshot is missing, too, and follows it.
+            if self._ask(partial(_has_key, model, key)):
+                self.keys.note("set", model, key)
+            else:
+                yield live._replace(op="del", model=model, key=key, kind="deleted", rev="")
 
-        def report_long(target: int) -> None:
-            nonlocal is_long
-            is_long = limit_s is None  # a user who has set a limit wants no report
-            if not is_long:
-                return
-            message = (
-                f"{argv[0]} has been running for {format_duration(SLOW_COMMAND_S)} for {change}, "
-                f"and later changes wait; command_timeout is {format_duration(within_s)}"
-            )
-            hint = f"kill -- {target}"
-            if not self._report_json("long", message=message, hint=hint):
-                self.settings.advise(message, hint)
+    def _ask(self, ask: Callable[[Client], T], waits: bool = True) -> T:
+        reconnect = waits and not self.options["no_reconnect"]
+        return ask_patiently(
+            self.settings, self.signals, ask, until=self.deadline, reconnect=reconnect
+        )
 
-        value = row.value or b""
-        try:
-            self.exit_code = self.signals.run_command(
-                argv, value, environ, within_s=within_s, is_long=report_long
-            )
-            message = f"{argv[0]} exited with {self.exit_code}"
-        except TimedOut as error:
-            self.exit_code = error.code
-            message = error.message
-        if is_long:
-            self._report_json("over")
-        if self.exit_code:
-            self.signals.check()  # if a signal to us ended CMD, the change counts as not handled
-            self.settings.say(f"scuttled: {message} for {change}")
 
-    def _report_json(self, result: str, **details: str) -> bool:
-        """With -j, report on a run of CMD in a JSON line, and return True.
+def _has_key(model: str, key: str, client: Client) -> bool:
+    try:
+        client.request("get", model=model, key=key)
+    except (Refused, DataError):
+        return False
+    return True
 
-        The line appears among the output of CMD. A daemon reads it if it runs us for a rule.
-        """
-        if self.settings.json:
-            fields = {"run": self.settings.argv, "result": result, **details}
-            output.show(output.json_line(fields).rstrip("\n"))
-        return self.settings.json
+
+def _present_keys(client: Client, model: str, patterns: Iterable[str]) -> Iterator[Key]:
+    """Yield the keys that match, of one model or, for "", of all but the system models."""
+    models = [model] if model else [row["name"] for row in client.request("model_list")["models"]]
+    for name in (name for name in models if model or not name.startswith("_")):
+        for pattern in patterns or [""]:
+            with suppress(Refused):  # the model does not exist, or has no keys
+                for rows in client.stream("list", model=name, pattern=pattern):
+                    yield from ((name, key) for key, kind, *_ in rows if kind != "deleted")

@@ -8,8 +8,9 @@ import pytest
 import trio
 from support.waiting import comes_true
 
+from scuttled.cli.output import json_line
 from scuttled.config.settings import Config, OnRule, RenderRule
-from scuttled.daemon.rule_runner import PAUSE_MAX_S, RuleRunner
+from scuttled.daemon.rule_runner import PAUSE_MAX_S, RuleRunner, _cursor_name
 from scuttled.environment import Environment
 
 RENDER = RenderRule(template="/t", dest="/d")
@@ -144,3 +145,23 @@ async def test_the_cursor_file_of_a_removed_rule_is_deleted(programs, tmp_path, 
     place.touch()
     async with running(programs, tmp_path, **left):
         assert not place.exists()
+
+
+async def test_a_failed_run_is_a_problem_even_if_its_last_line_has_no_end(programs, tmp_path):
+    about = {"run": ["/bin/sh", "-c", "echo"]}
+    async with running(programs, tmp_path, on=(ON,)) as rules:
+        output = programs.running["watch"]
+        output(True, "half a line" + json_line({**about, "result": "failed", "message": "exit 1"}))
+        [problem] = rules.problems()
+        assert (problem.words, problem.hint) == ("on svc/: exit 1", "scuttled logs")
+        output(True, json_line({**about, "result": "over"}))
+        assert rules.problems() == []
+
+
+async def test_the_files_beside_a_cursor_stay_as_long_as_their_rule(programs, tmp_path):
+    (tmp_path / "on").mkdir()
+    kept, removed = (tmp_path / "on" / f".{name}.run" for name in (_cursor_name(ON), "0123"))
+    kept.touch()
+    removed.touch()
+    async with running(programs, tmp_path, on=(ON,)):
+        assert (kept.exists(), removed.exists()) == (True, False)
