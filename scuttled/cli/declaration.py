@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 SECTIONS = {
     "Data": "get set del:set ls watch emit:set on:watch render model call:set export"
     " import:import_",
-    "Cluster": "peers members:peers forget:peers invite:join join expel:peers part:join"
+    "Cluster": "peers members:peers forget:remove invite:join join expel:remove part:join"
     " leave:status ping:peers wait verify:peers",
     "Daemon": "serve status top doctor logs reload:status config cert install",
     "Tools": "batch bench demo simulate help completion version:status",
