@@ -8,7 +8,7 @@ from unicodedata import normalize
 
 from scuttled.client.protocol import JOIN_MS_MAX
 from scuttled.control.conditions import Condition, Synced, has_caught_up, key_is, peers_up
-from scuttled.control.member_rows import Survey, member_rows
+from scuttled.control.member_rows import Survey, member_rows, state_of
 from scuttled.control.operation import (
     DAEMON,
     NOTHING,
@@ -21,15 +21,13 @@ from scuttled.control.operation import (
     between,
     control_operation,
 )
-from scuttled.errors import Refused, TimedOut, UsageError, not_installed
+from scuttled.errors import Refused, TimedOut, UsageError
 from scuttled.membership.queries import Inquiry
 from scuttled.models.map import key_slot
 from scuttled.node.consistency import Repair
 from scuttled.node.node import DEFAULT_MODEL, Node
-from scuttled.replica.signatures import id_of_key
 from scuttled.replica.slots import Slots
 from scuttled.replica.update import NodeId
-from scuttled.trust.invitations import FOR_MS_MAX, USES_MAX
 from scuttled.units import format_names
 
 # --- finding a node by its name, or by a prefix of its id ---
@@ -58,15 +56,17 @@ def find_named(
     return matches
 
 
-def require_one(query: str, noun: str, matches: dict[str, T]) -> T:
+def require_one(query: str, noun: str, matches: dict[str, T], hint: str = "") -> T:
     """Return the only item of `matches`, which are keyed by id. Raises Refused.
 
-    If there are several, the message lists their ids, so that the user can choose.
+    If there are several, the message lists their ids, so that the user can choose. The error then
+    has the `hint`.
     """
     if not matches:
         raise Refused(f"no {noun} '{query:.80}'", hint=f"scuttled {noun}s")
     if len(matches) > 1:
-        raise Refused(f"'{query:.80}' matches more than one {noun}: {', '.join(matches)}")
+        message = f"'{query:.80}' matches more than one {noun}: {', '.join(matches)}"
+        raise Refused(message, hint=hint)
     return next(iter(matches.values()))
 
 
@@ -74,7 +74,14 @@ def require_one(query: str, noun: str, matches: dict[str, T]) -> T:
 
 SURVEY_TIMEOUT_S = 1.0  # time for members that are not linked to report how far they are
 FORGET_TIMEOUT_S = 2.5  # time without an answer after which a member may be forgotten
-INVITATION_MS = 3_600_000  # default lifetime of an invitation
+
+
+def is_up(node: Node, node_id: NodeId, wall_ms: int) -> bool:
+    """Return True for this node, and for a member that is running as far as this node knows."""
+    if node_id == node.author.node_id or node_id in node.links:
+        return True
+    member = node.members.known.get(node_id)
+    return member is not None and state_of(node, member, wall_ms) == "seen"
 
 
 @control_operation(writes=NOTHING)
@@ -105,7 +112,9 @@ def forget(context: Context, *, node: str) -> Work:
         names=lambda member: [member.name],
         ids=lambda member: [member.node_id.hex()],
     )
-    member = require_one(node, "member", {member.node_id.hex(): member for member in matches})
+    gone = [member for member in matches if not is_up(this_node, member.node_id, now.wall_ms)]
+    hint = f"scuttled forget {gone[0].node_id.hex()}" if len(gone) == 1 else "scuttled members"
+    member = require_one(node, "member", {member.node_id.hex(): member for member in matches}, hint)
     name = member.name or member.node_id.hex()
     if member.node_id == this_node.author.node_id:
         raise Refused("this node can't forget itself: scuttled leave stops it")
@@ -125,52 +134,6 @@ def forget(context: Context, *, node: str) -> Work:
     this_node.members.forget(member.node_id, now.wall_ms)
     model = this_node.members.model
     return Answer({"node": member.node_id.hex(), "name": name}, (model, model.log.end))
-
-
-# --- access to the cluster ----------------------------------------------------------------------
-
-
-@control_operation(writes=DAEMON)
-def invite(
-    context: Context,
-    *,
-    uses: Annotated[int, between(1, USES_MAX)] = 1,
-    for_ms: Annotated[int, between(1, FOR_MS_MAX)] = INVITATION_MS,
-) -> Work:
-    """Issue an invitation."""
-    return Answer((yield from context.daemon.invite(uses, for_ms, context.now)))
-
-
-@control_operation(writes=UNPACED)
-def expel(context: Context, *, node: str) -> Work:
-    """Remove a node's key from the cluster. `node` is its name, or a prefix of its id or key.
-
-    The answer lists the nodes that it had invited. They keep their access.
-    """
-    this_node = context.node
-    trust = this_node.trust
-    if trust is None:
-        raise not_installed("expelling a node", "secure")
-    this_node.durability.check_writable()
-    matches = find_named(
-        node,
-        trust.known,
-        names=lambda key: [trust.name_of(key), this_node.members.names.get(id_of_key(key))],
-        ids=lambda key: [key.hex(), id_of_key(key).hex()],
-    )
-    key = require_one(node, "member", {id_of_key(key).hex(): key for key in matches})
-    name = trust.name_of(key)
-    if key == trust.key:
-        raise Refused("this node can't expel itself: scuttled leave stops it")
-    invited = [
-        trust.name_of(statement.key)
-        for statement in trust.valid
-        if statement.kind == "admit" and statement.signer == key and statement.key in trust.members
-    ]
-    if not (yield from trust.expel(key, name, context.now.wall_ms)):
-        raise Refused(f"{name} was already expelled")
-    fields = {"node": id_of_key(key).hex(), "name": name, "key": key.hex(), "let_in": invited}
-    return Answer(fields, (trust.model, trust.model.log.end))
 
 
 # --- peers: nodes that this one is linked with, or dials ---

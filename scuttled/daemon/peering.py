@@ -307,6 +307,7 @@ class Peering:
         invitation = Invitation(tuple(addresses), node.trust.key, secret, expires_ms)
         return {
             "line": invitation.line,
+            "id": invitation.id,
             "addresses": addresses,
             "uses": uses,
             "expires_ms": expires_ms,

@@ -8,7 +8,8 @@ The line contains the key of the inviting node, so its user can't be led to any 
 secret that only the inviter knows. The secret is sent over the link after the inviter has proven
 its key. The inviter then admits the key that the other end has proven (trust.py). Only the inviter
 counts the uses, so a single node decides whether an invitation is used up. It stores hashes of the
-secrets, and never the secrets.
+secrets, and never the secrets. The beginning of such a hash is the *id* of the invitation, by which
+people list and withdraw it.
 """
 
 import json
@@ -31,6 +32,7 @@ from scuttled.units import format_duration
 
 PREFIX = "scuttled-"
 SECRET_BYTES = 16
+ID_CHARS = 12
 ADDRESSES_MAX = 8
 LINE_CHARS_MAX = 4096
 TEXT_CHARS_MAX = 4 * LINE_CHARS_MAX  # including the text around it that was pasted, too
@@ -40,6 +42,7 @@ USES_MAX = 10_000
 FOR_MS_MAX = 30 * 86_400_000
 
 REMEMBERED_MAX = 512  # keys of each kind
+OPEN = "open"  # the state of an invitation that is still valid
 
 _VERSION = 1
 # The file is a JSON object. Besides the hashes of the secrets, it has these entries: the key of
@@ -64,6 +67,10 @@ class Invitation(NamedTuple):
     key: bytes  # of the inviting node
     secret: bytes
     expires_ms: int
+
+    @property
+    def id(self) -> str:
+        return _digest(self.secret)[:ID_CHARS]
 
     @property
     def line(self) -> str:
@@ -152,10 +159,19 @@ class IssuedInvitation:
     uses: int
     expires_ms: int
     redeemed: list[str] = field(default_factory=list)  # keys of the nodes that used it
+    withdrawn: bool = False
 
     @property
     def is_used_up(self) -> bool:
         return len(self.redeemed) >= self.uses
+
+    def state(self, wall_ms: int) -> str:
+        """Return OPEN if it admits another machine, or else why it does not."""
+        if self.withdrawn:
+            return "withdrawn"
+        if self.is_used_up:
+            return "used"
+        return OPEN if wall_ms < self.expires_ms else "expired"
 
 
 ON_DISK: Future[None] = Future()
@@ -196,7 +212,7 @@ class Invitations:
                 with suppress(TypeError, KeyError, ValueError, OverflowError):
                     keys = list(filter(_is_key, row["redeemed"]))
                     self._issued[name] = IssuedInvitation(
-                        int(row["uses"]), int(row["expires_ms"]), keys
+                        int(row["uses"]), int(row["expires_ms"]), keys, bool(row.get("withdrawn"))
                     )
 
     def change_key(self, key: bytes) -> None:
@@ -230,13 +246,31 @@ class Invitations:
             if wall_ms - row.expires_ms > REMEMBERED_MS:
                 self._drop(digest)
         rows = self._issued.items()
-        invalid = [digest for digest, row in rows if row.is_used_up or row.expires_ms < wall_ms]
+        invalid = [digest for digest, row in rows if row.state(wall_ms) != OPEN]
         for digest in invalid[: max(0, len(self._issued) + 1 - OPEN_MAX)]:
             self._drop(digest)
         if len(self._issued) >= OPEN_MAX:
             raise Refused(f"too many open invitations (at most {OPEN_MAX})")
         self._issued[_digest(secret)] = IssuedInvitation(uses, expires_ms)
         return self._save(lambda: self._issued.pop(_digest(secret), None))
+
+    def issued(self) -> list[tuple[str, IssuedInvitation]]:
+        """Return the invitations that are remembered with their ids, the oldest first."""
+        return [(digest[:ID_CHARS], row) for digest, row in self._issued.items()]
+
+    def withdraw(self, invitation: IssuedInvitation, wall_ms: int) -> Future[None]:
+        """Admit no further machines by an invitation. Those that have used it stay."""
+        if invitation.withdrawn:
+            return self._saving
+        expires_ms = invitation.expires_ms
+
+        def undo() -> None:
+            invitation.withdrawn = False
+            invitation.expires_ms = expires_ms
+
+        invitation.withdrawn = True
+        invitation.expires_ms = min(expires_ms, wall_ms)  # earlier releases read only this
+        return self._save(undo)
 
     def _drop(self, digest: str) -> None:
         """Drop an invitation, but remember the keys that used it.
@@ -251,13 +285,15 @@ class Invitations:
         """Use the invitation with this secret for a key.
 
         Using it again with the same key does not count, because the first answer may have been
-        lost. Raises Refusal if the invitation is unknown, used up or expired.
+        lost. Raises Refusal if the invitation is unknown, withdrawn, used up or expired.
         """
         invitation = self._issued.get(_digest(secret))
         if invitation is None:
             raise Refusal(Code.INVITATION, "this node did not issue that invitation")
         if key.hex() in invitation.redeemed:
             return self._saving
+        if invitation.withdrawn:
+            raise Refusal(Code.INVITATION, "that invitation was withdrawn")
         if invitation.is_used_up:
             times = "once" if invitation.uses == 1 else f"{invitation.uses} times"
             raise Refusal(Code.INVITATION, f"that invitation is used up: it was valid {times}")
@@ -270,7 +306,7 @@ class Invitations:
     def note_shown(self, secret: bytes, key: bytes, wall_ms: int) -> None:
         """Remember a member that has shown a valid invitation, without counting a use."""
         invitation = self._issued.get(_digest(secret))
-        if invitation is not None and not invitation.is_used_up and wall_ms < invitation.expires_ms:
+        if invitation is not None and invitation.state(wall_ms) == OPEN:
             self.note(ADMITTED, key)
 
     def note(self, kind: str, *keys: bytes) -> Future[None]:
@@ -295,7 +331,7 @@ class Invitations:
 
     def count(self, wall_ms: int) -> int:
         """Return how many invitations are still valid."""
-        return sum(not row.is_used_up and wall_ms < row.expires_ms for row in self._issued.values())
+        return sum(row.state(wall_ms) == OPEN for row in self._issued.values())
 
 
 def _is_key(text: object) -> bool:

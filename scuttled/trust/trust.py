@@ -11,8 +11,8 @@ A key is *known* if a chain of statements leads to it from this node's own key, 
 expel. A node that joins makes a statement about the node that it joins, so every member finds all
 others. A key is a *member's* if a known key has admitted it, and no known key has expelled it. The
 statements of a key that is known by certificates alone count, too, but it has to show a certificate
-each time. Expelling it also expels the key of that certificate. Otherwise its machine would come
-back as a new node.
+each time. Expelling it normally expels the key of that certificate, too. Otherwise its machine
+could come back as a new node.
 
 So the set of members depends only on the statements, and not on their order: it is a two-phase set
 (Shapiro et al. 2011). If two nodes expel each other during a partition, both are out when it ends.
@@ -26,7 +26,7 @@ expelled needs another key.
 
 import json
 from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from typing import Literal, NamedTuple, cast
 
@@ -301,6 +301,10 @@ class Trust(Gate):
         """Return digests of the keys of all certificates that were seen with this key."""
         return list({s.certificate for s in self.about(key) if s.kind == "certify"})
 
+    def holders_of(self, certificate: bytes) -> set[bytes]:
+        """Return the keys that were seen with a certificate, except expelled ones."""
+        return {s.key for s in self.valid if s.certificate == certificate} - self._expelled
+
     def name_of(self, key: bytes) -> str:
         """Return the name under which a member admitted the key, or the beginning of the key."""
         names = [s.name for s in self.about(key) if s.name]
@@ -433,15 +437,19 @@ class Trust(Gate):
 
     # --- writing ---
 
-    def expel(self, key: bytes, name: str, wall_ms: int) -> Generator[Future[None], None, bool]:
-        """Expel a key from the whole cluster for ever, and forget its node.
+    def expel(
+        self, key: bytes, name: str, wall_ms: int, spared: Collection[bytes] = ()
+    ) -> Generator[Future[None], None, bool]:
+        """Expel a key and its certificates from the whole cluster for ever, and forget its node.
 
-        Yields a change that has to be on disk before the next step. Returns False if the key is
-        expelled already, or is that of this node. Raises Refused, StorageError.
+        The certificates in `spared` stay valid. Yields a change that has to be on disk before the
+        next step. Returns False if all is expelled already, or if the key is that of this node.
+        Raises Refused, StorageError.
         """
-        if self.is_expelled(key) or key == self.key:
+        candidates = (key, *sorted(self.certificates_of(key)))
+        keys = [k for k in candidates if k not in spared and not self.is_expelled(k)]
+        if not keys or key == self.key:
             return False
-        keys = (key, *self.certificates_of(key))
         yield (saving := self.invitations.note(EXPELLED, *keys))
         saving.result()
         for expelled in keys:

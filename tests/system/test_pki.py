@@ -82,3 +82,27 @@ def test_a_certificate_is_replaced_on_reload_and_links_stay(office):
     assert "b.crt: no certificate found" in b.fails(78, "reload")
     a.restart()
     b.wait("--peers", "1")  # by the one that it had
+
+
+def is_refused(daemon):
+    seen = len(daemon.log())
+    daemon.restart()
+    until(
+        lambda: "was expelled" in daemon.log()[seen:] or "is up" in daemon.log()[seen:],
+        "the result of its dial",
+    )
+    return "was expelled" in daemon.log()[seen:]
+
+
+def test_a_rotated_key_is_expelled_without_the_certificate_that_is_still_in_use(office):
+    a = office.daemon("a")
+    b = office.daemon("b", "a")
+    b.wait("--synced")
+    old = b.ask("status")["node"]
+    b.stop()
+    (b.data / "key").unlink()
+    b.start().wait("--synced")
+    assert "its certificate stays valid, for b" in a.run("expel", old)[2]
+    assert not is_refused(b)
+    assert a.json("expel", "b")[0]["certificate"] == "banned"
+    assert is_refused(b)

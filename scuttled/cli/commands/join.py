@@ -1,8 +1,9 @@
 """`scuttled invite`, `join` and `part`: add machines to a cluster, and remove peers."""
 
 import os
+import shlex
+import time
 from collections.abc import Iterable
-from shlex import quote
 from typing import Any
 
 from scuttled.cli import output
@@ -12,10 +13,11 @@ from scuttled.cli.settings import Settings
 from scuttled.client.json_form import rfc3339
 from scuttled.client.protocol import JOIN_MS_MAX
 from scuttled.errors import ConfigError, DataError, Refused, UsageError
-from scuttled.units import format_duration
+from scuttled.units import format_duration, format_names
 
 LINE_BYTES_MAX = 64 << 10
 DEFAULT_WAIT_S = 3.0  # time for peers to come up, unless --timeout is given
+DEFAULT_VALID_S = 3600.0  # of an invitation
 
 
 @command("join", dashes=1)  # a pasted invitation may be split into words that begin with a dash
@@ -30,9 +32,10 @@ def join(
 
     A new machine joins with the INVITATION that `scuttled invite` prints on a member. ADDR is host,
     host:port or [address]:port. The command waits for the peers to come up (3s, or --timeout) and
-    exits with 1 if one does not; the daemon keeps trying. A host name with several addresses stands
-    for several peers, and one of them is enough. `scuttled part ADDR` removes a peer. In a pipe:
-    lines of ADDRESS, added or known, STATE, NAME, PEER ("-" if not known), WHY.
+    exits with 1 if one does not; the daemon keeps trying, with an invitation also after a restart.
+    A host name with several addresses stands for several peers, and one of them is enough.
+    `scuttled part ADDR` removes a peer, or gives up a join. In a pipe: lines of ADDRESS, added or
+    known, STATE, NAME, PEER ("-" if not known), WHY.
 
     Examples:
         scuttled join db1
@@ -100,7 +103,7 @@ def join(
     if any(row["link"] != "self" and not row["given_up"] for row in failed):
         reasons.append("the daemon keeps trying")
     hints = [row["hint"] for row in failed if row["hint"]]
-    undo = f"scuttled part {quote(failed[0]['address'])}"
+    undo = f"scuttled part {shlex.quote(failed[0]['address'])}"
     raise Refused("; ".join(reasons), hint=hints[0] if hints else undo)
 
 
@@ -148,21 +151,81 @@ def split_addresses(addresses: Iterable[str]) -> list[str]:
 @command("invite")
 def invite(
     settings: Settings,
-    uses: int = option("--uses N", "How many machines may join [1].", range(1, 10_001), default=1),
-    for_s: float = option("--for D", "Time until it expires [1h].", lifetime, default=3600.0),
+    uses: int | None = option("--uses N", "How many machines may join [1].", range(1, 10_001)),
+    for_s: float | None = option("--for D", "Time until it expires [1h].", lifetime),
+    lists: bool = option("--list", "List the invitations that this node has issued."),
+    withdrawn: str | None = option("--withdraw ID", "Withdraw one, by its id or line; - is stdin."),
 ) -> None:
-    """Print an invitation for another machine.
+    """Invite another machine, or list or withdraw invitations.
 
     On that machine, run `scuttled serve --listen 0.0.0.0 --join LINE`, or `scuttled join LINE` if
     its daemon is running. The line contains the addresses of this node, its key, and a secret:
-    anyone who has it can join until it is used up or expires. The machine joins through this node,
-    which introduces it to all others.
+    anyone who has it can join until it is used up, expires or is withdrawn. The machine joins
+    through this node, which introduces it to all others. Only this node knows its invitations. In a
+    pipe, --list prints lines of ID STATE USED USES EXPIRES_MS USED_BY, where STATE is open, used,
+    expired or withdrawn.
 
     Examples:
         scuttled invite
         scuttled invite --uses 4 --for 1d
         scuttled invite > line.txt        # then there: scuttled join --file line.txt
+        scuttled invite --list
+        scuttled invite --withdraw 5f0c2a9b71d4 || echo 'not issued by this node'
     """
+    if lists + bool(withdrawn) + bool(uses or for_s) > 1:
+        raise UsageError("--list and --withdraw cannot be used with other options of invite")
+    if lists:
+        _list_invitations(settings)
+    elif withdrawn:
+        _withdraw(settings, invitation_of(("-",), None) if withdrawn == "-" else withdrawn)
+    else:
+        _issue(settings, uses or 1, for_s or DEFAULT_VALID_S)
+
+
+def invite_command(settings: Settings, *options: str) -> str:
+    """Return an `invite` command for the daemon that `settings` uses."""
+    socket = [] if settings.socket is None else ["--socket", settings.socket]
+    return shlex.join(["scuttled", *socket, "invite", *options])
+
+
+def _list_invitations(settings: Settings) -> None:
+    def expires_cell(row: dict[str, Any]) -> str:
+        left_s = row["expires_ms"] / 1000 - time.time()
+        return f"in {format_duration(left_s)}" if row["state"] == "open" and left_s > 0 else "-"
+
+    def warnings(row: dict[str, Any]) -> list[str]:
+        if row["state"] != "open" or not row["expelled"]:
+            return []
+        return [f"expelled, but can join again with it: {format_names(row['expelled'])}"]
+
+    settings.show(
+        settings.request("invitations")["invitations"],
+        {
+            "ID": "id",
+            "STATE": "state",
+            "USED": lambda row: f"{row['used']:,} of {row['uses']:,}",
+            "EXPIRES": expires_cell,
+            "USED BY": "used_by",
+        },
+        "id state used uses expires_ms used_by",
+        fields=lambda row: {**row, "expires": rfc3339(row["expires_ms"])},
+        notes=warnings,
+        unknown="-",
+        styles={"open": "32"},
+    )
+
+
+def _withdraw(settings: Settings, invitation: str) -> None:
+    try:
+        row = settings.request("withdraw", invitation=invitation)
+    except Refused as error:
+        error.hint = error.hint and invite_command(settings, "--list")
+        raise
+    stay = "; machines that have used it stay members" if row["used"] else ""
+    settings.done(f"invitation {row['id']} is withdrawn{stay}", **row)
+
+
+def _issue(settings: Settings, uses: int, for_s: float) -> None:
     answer = settings.request("invite", uses=uses, for_ms=round(for_s * 1000))
     if settings.json:
         output.emit({**answer, "expires": rfc3339(answer["expires_ms"])})
@@ -171,6 +234,8 @@ def invite(
     output.flush()
     machines = "one machine" if uses == 1 else f"{uses} machines"
     settings.say(f"valid for {machines}, for {format_duration(for_s)}")
+    if uses > 1 and "id" in answer:  # an older daemon can't withdraw it
+        settings.say(f"to withdraw it: {invite_command(settings, '--withdraw', answer['id'])}")
     if answer["reachable"]:
         by_ipv6 = all(address.startswith("[") for address in answer["addresses"])
         any_address = "'[::]'" if by_ipv6 else "0.0.0.0"  # noqa: S104 - for the other machine

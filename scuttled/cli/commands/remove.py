@@ -1,7 +1,10 @@
 """`scuttled forget` and `expel`: remove a machine from the cluster."""
 
-from scuttled.cli.declaration import argument, command
+from scuttled.cli.commands.join import invite_command
+from scuttled.cli.declaration import argument, command, option
 from scuttled.cli.settings import Settings
+from scuttled.errors import UsageError
+from scuttled.units import format_names
 
 
 @command("forget", dashes=1)
@@ -22,18 +25,61 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
 
 
 @command("expel", dashes=1)
-def expel(settings: Settings, node: str = argument("NODE", complete="members")) -> None:
+def expel(
+    settings: Settings,
+    node: str = argument("NODE", complete="members"),
+    keep: bool = option("--keep-certificate", "Ban only its key; its certificate stays valid."),
+    ban: bool = option("--ban-certificate", "Ban its certificate even if other machines use it."),
+) -> None:
     """Ban a node from the cluster for good.
 
     NODE is a name, an id or the beginning of one. All nodes close their links to it as soon as they
     learn of this, and reject its updates. Updates that they accepted before are kept. Nodes that it
-    admitted stay members, and are listed. To return, it needs a new key and an invitation.
+    admitted stay members, and are listed. To return, it needs a new key, and an invitation or a
+    valid certificate. If the invitation that it has used is still open, withdraw it. Its
+    certificate is banned, too, unless the same machine now uses that with a new key. If other
+    machines share the certificate, this fails with 1 until you choose one of the options.
 
     Examples:
         scuttled members -j               # the nodes, with their keys
         scuttled expel db7 || echo 'no such node'
     """
-    member = settings.request("expel", node=node)
-    settings.done(f"{member['name']} ({member['node']}) is expelled", **member)
+    if keep and ban:
+        raise UsageError("--keep-certificate cannot be used together with --ban-certificate")
+    with settings.connect() as client:
+        if keep:
+            # An older daemon would ignore the choice, and ban the certificate. It fails here.
+            try:
+                client.request("invitations")
+            except UsageError:
+                message = "the daemon runs an older release without --keep-certificate: restart it"
+                raise UsageError(message) from None
+        certificate = "keep" if keep else "ban" if ban else ""
+        member = client.request("expel", node=node, certificate=certificate)
+    name = member["name"]
+    settings.done(f"{name} ({member['node']}) is expelled", **member)
     if member["let_in"]:
         settings.say(f"nodes that it admitted stay members: {', '.join(member['let_in'])}")
+
+    # Report the ways by which it can still get in. An older daemon does not tell.
+    sharers = format_names(member.get("shared_with", []))
+    if member.get("certificate") == "kept":
+        users = f", for {sharers}" if sharers else ""
+        settings.say(f"its certificate stays valid{users}: anyone who has a copy can join")
+    elif sharers:
+        settings.say(f"locked out until they have a certificate with a new key: {sharers}")
+    for invitation in member.get("invitations", ()):
+        settings.advise(
+            f"{name} can join again with invitation {invitation}, which is still open",
+            invite_command(settings, "--withdraw", invitation),
+        )
+    for inviter in member.get("invited_by", ()):
+        settings.advise(
+            f"{name} can join again if its invitation from {inviter} is still open",
+            f"on {inviter}: scuttled invite --list",
+        )
+    if absent := format_names(member.get("absent", [])):
+        settings.advise(
+            f"not up, and so not informed yet: {absent}; keep {name} away until they are back",
+            "scuttled help expel a machine",
+        )

@@ -202,3 +202,26 @@ def test_a_member_is_remembered_only_if_its_invitation_was_valid():
         == Invitations(None, files.written[-1]).keys(ADMITTED)
         == [OTHER, KEY]
     )
+
+
+def test_a_withdrawn_invitation_admits_no_further_machine_even_if_the_clock_goes_back():
+    files = Files()
+    invitations = given_out(3, kept_in(files))
+    invitations.redeem(SECRET, KEY, NOW)
+    [(_, issued)] = invitations.issued()
+    invitations.withdraw(issued, NOW + 1000)
+    for each in (invitations, Invitations(None, files.written[-1])):
+        assert "was withdrawn" in refusal(each, SECRET, OTHER, NOW)
+        each.note_shown(SECRET, OTHER, NOW)
+        assert (each.count(NOW), each.keys(ADMITTED)) == (0, [KEY])
+    as_earlier_releases_read_it = Invitations(None, files.written[-1].replace("withdrawn", "x"))
+    assert "expired" in refusal(as_earlier_releases_read_it, SECRET, OTHER, NOW + 1000)
+
+
+def test_a_withdrawal_that_can_not_be_saved_is_undone():
+    files = Files()
+    invitations = given_out(keep=kept_in(files))
+    files.error = StorageError("the disk is full")
+    [(_, issued)] = invitations.issued()
+    assert invitations.withdraw(issued, NOW).exception(0) is files.error
+    assert invitations.count(NOW + 1) == 1
