@@ -9,6 +9,7 @@ from typing import Any
 
 from scuttled.client.protocol import Message
 from scuttled.control import (
+    access_operations,
     cluster_operations,
     daemon_operations,
     key_operations,
@@ -35,6 +36,7 @@ _MODULES = (
     key_operations,
     model_operations,
     cluster_operations,
+    access_operations,
     daemon_operations,
 )
 

@@ -20,7 +20,7 @@ COMMANDS = split("""
     get nope --default v; ls; ls -l; ls -l --deleted; ls --depth 1; ls --count
     watch --snapshot -n 2; get; emit deployed v1; on --all -n 1; render /dev/null -
     del red --dry-run; call get svc/web; model ls; model create tags; model info default
-    model drop tags --yes; export; import --tsv /dev/null; peers; invite
+    model drop tags --yes; export; import --tsv /dev/null; peers; invite; invite --list
     join 127.0.0.1:1; part 127.0.0.1:1; wait --up; status; top -n 1
     logs --set-level info; reload; config check; config show --origin; config init; config paths
     help; help config show; completion bash; completion zsh; completion fish; version
@@ -41,6 +41,7 @@ TABLES = {
     "ls --depth 1": "KEY KEYS",
     "model ls": "NAME TYPE KEYS TOMBSTONES SIZE",
     "peers": "NODE ADDRESS STATE RTT LAG SEEN VERSION",
+    "invite --list": "ID STATE USED EXPIRES USED BY",
     "config show --origin": "KEY VALUE ORIGIN",
     "join 127.0.0.1:1": "ADDRESS JOIN STATE NODE",
     "bench catch-up -n 5 -q": "WHAT COUNT SECONDS PER S P50 MS P95 MS P99 MS MAX MS",
@@ -71,6 +72,7 @@ def test_json_output_is_one_object_per_line_with_a_version(daemon):
 
 def test_a_terminal_gets_a_table_with_a_header(daemon):
     daemon.cli("set", "svc/web", "10.0.0.9:80" * 20)
+    daemon.cli("invite")
     for command, header in TABLES.items():
         code, screen = daemon.on_terminal(*command.split())
         assert code == int(command.startswith("join"))
@@ -146,13 +148,16 @@ def test_quiet_leaves_only_answers_and_errors_and_verbose_names_the_daemon(daemo
 
 # By exit code. Their input has no tab.
 ERRORS = {
-    1: "get no-such-key; forget nobody; call no-such-operation; bench converge",
+    1: """
+        get no-such-key; forget nobody; call no-such-operation; bench converge
+        invite --withdraw abcd
+    """,
     2: """
         frob; set; set k; get -l; get k --frob; get a*; get k --timeout soon; get k --timeout 0
         --timeout 0 get k; set k v --ttl 0; peers extra; wait; wait --peers many
         ls --limit 0; ls --limit x; ls --depth 1 -l; watch --; watch --once -- /no/such/program
         completion tcsh; join nonsense:xx:1; join ,; help securty; help config shew
-        import --mode no x; export --tsv --all-models
+        invite --list --uses 2; import --mode no x; export --tsv --all-models
         set k v --wait=some; del k --wait=0; call set k v --wait=-1
     """,
     65: "model create 'a b'; import --tsv -",

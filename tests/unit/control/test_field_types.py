@@ -113,7 +113,7 @@ def test_a_value_must_fit_its_kind():
 ARRAY = {"array"}
 FIELD_TYPES = {  # by the name of the field, or by operation and field
     **dict.fromkeys("model key kind value pattern type operation name after".split(), TEXTS),
-    **dict.fromkeys("if_rev mode peer node level client invitation".split(), TEXTS),
+    **dict.fromkeys("if_rev mode peer node level client invitation certificate".split(), TEXTS),
     **dict.fromkeys("wait_ms hold_ms ttl_ms keep_ms depth peers last".split(), NUMBERS),
     **dict.fromkeys("exact if_absent values deleted dry_run snapshot durable".split(), FLAGS),
     **dict.fromkeys(
