@@ -5,15 +5,18 @@ This module reads all parts of the daemon and changes nothing.
 
 import os
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple
+from unicodedata import normalize
 
 from scuttled.config.address import is_loopback, parse_address
 from scuttled.config.settings import Config
 from scuttled.control.backpressure import Backpressure
+from scuttled.control.cluster_operations import is_up
 from scuttled.control.daemon_operations import model_rows
 from scuttled.control.member_rows import absent_rows, headcount
 from scuttled.control.server import Control
@@ -152,7 +155,7 @@ class Diagnosis:
         if waiting["oldest_ms"] >= DELETIONS_BLOCKED_MS and waiting["held_up_by"]:
             names = ", ".join(waiting["held_up_by"])
             age = format_duration(waiting["oldest_ms"] / 1000)
-            hint = _down_hint(waiting["held_up_by"])
+            hint = _down_hint(node, waiting["held_up_by"], now.wall_ms)
             kept = f"{waiting['count']} deletions are kept until confirmed by {names}"
             yield Problem("deletions", f"{kept}, the oldest for {age}", hint)
         for model in node.models.values():
@@ -169,7 +172,8 @@ class Diagnosis:
         count = headcount(node, now.wall_ms)
         if count.silent:
             about = " ".join(count.silent)
-            yield Problem("silent", count.summary, _down_hint(count.silent), about=about)
+            hint = _down_hint(node, count.silent, now.wall_ms)
+            yield Problem("silent", count.summary, hint, about=about)
 
     def _may_be_behind(self, now: Instant) -> bool:
         """Return True if the node has just begun to catch up, or all others were shut down."""
@@ -252,7 +256,9 @@ class Diagnosis:
             return "scuttled peers"
         address = next(filter(is_dialable, (member.address for member in members)), "")
         if not address:  # no member can be dialled, so they have to dial this node
-            return _down_hint([*map(_member_name, members)]) if members else "scuttled join ADDR"
+            names = [*map(_member_name, members)]
+            wall_ms = self.gossip.now().wall_ms
+            return _down_hint(self.node, names, wall_ms) if names else "scuttled join ADDR"
         if is_loopback(parse_address(self.listen).host) and is_remote(address):
             return f"other machines can't reach {self.listen}: scuttled serve --listen ADDR"
         return f"scuttled join {quote(address)}"
@@ -335,9 +341,22 @@ def waiting_deletions(node: Node, wall_ms: int) -> dict[str, Any]:
     }
 
 
-def _down_hint(names: Sequence[str]) -> str:
-    node = quote(names[0]) if len(names) == 1 else "NODE"
-    return f"start it again or, if it is gone for good: scuttled forget {node}"
+def _down_hint(node: Node, names: Sequence[str], wall_ms: int) -> str:
+    """Return what to do about the members with these names, which can't be reached.
+
+    After a reinstall, two members have one name. `forget` then needs the id of the old one.
+    """
+    members = node.members.known.values()
+    counts = Counter(normalize("NFC", _member_name(member)) for member in members)
+    ambiguous = {name for name in names if counts[normalize("NFC", name)] > 1}
+    for member in members:
+        if member.name in ambiguous and not is_up(node, member.node_id, wall_ms):
+            return (
+                f"several members are named {member.name}; if the one that is down is gone for "
+                f"good: scuttled forget {member.node_id.hex()}"
+            )
+    word = quote(names[0]) if len(names) == 1 and not ambiguous else "NODE"
+    return f"start it again or, if it is gone for good: scuttled forget {word}"
 
 
 def _member_name(member: Member) -> str:
