@@ -421,6 +421,31 @@ PATH = Kind(_read_path, _path_from_text, str)
 FILE = Kind(_read_file, lambda text: text if text.startswith(CREDENTIAL) else _path_from_text(text))
 
 
+# --- an invitation, or the file that contains it ---
+
+HIDDEN = "(a secret invitation)"
+_INVITATION_START = re.compile(r"scuttled-A[Q-Za-f][A-Za-z0-9_-]{30}")
+
+
+def names_file(join: str) -> bool:
+    """True if a value of `cluster.join` is a path or a credential. Any other one is a secret."""
+    return join.startswith(("/", "~", CREDENTIAL)) and not _INVITATION_START.search(join)
+
+
+def _read_join(value: object) -> str:
+    """Read `cluster.join`. An invitation is checked when it is used, and no error shows it."""
+    if not isinstance(value, str):
+        raise ValueError("expected an invitation, an absolute path or credential:NAME, in quotes")
+    return _read_file(value) if names_file(value) else value.strip()
+
+
+JOIN = Kind(
+    _read_join,
+    lambda text: _path_from_text(text) if os.path.exists(text) else text,
+    lambda join: HIDDEN if join and not names_file(join) else join,
+)
+
+
 # --- addresses ---
 
 
@@ -515,7 +540,8 @@ def _setting(path: str, kind: Kind, default: object, *, per_machine: bool = Fals
     With `per_machine` the field has no default: `config.machine_default` finds it.
     """
     value = MISSING if per_machine else kind.read(default)
-    return field(default=value, metadata={"path": path, "kind": kind, "default": default})
+    metadata = {"path": path, "kind": kind, "default": default}
+    return field(default=value, repr=kind is not JOIN, metadata=metadata)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -527,6 +553,7 @@ class Config:
     types: tuple[str, ...] = _setting("node.types", TYPES, [])
     cluster: str = _setting("cluster.name", Kind(_read_cluster), "default")
     peers: tuple[str, ...] = _setting("cluster.peers", Kind(_read_peers, _split, list), [])
+    join: str = _setting("cluster.join", JOIN, "")
     forget_after_s: float = _setting("cluster.forget_after", DURATION, "7d")
     keep_deleted_s: float = _setting("cluster.keep_deleted", DURATION, "60s")
     rejoin: str = _setting("cluster.rejoin", _choice("own", "all", "none"), "own")

@@ -16,10 +16,11 @@ from pathlib import Path
 import trio
 
 from scuttled.config.config import Loaded
+from scuttled.config.settings import Config
 from scuttled.daemon.start_up import Parts
 from scuttled.daemon.state import State
 from scuttled.environment import Environment
-from scuttled.errors import CantCreate, Refused, ScuttledError, StorageError
+from scuttled.errors import CantCreate, ScuttledError, StorageError
 from scuttled.membership.membership import MEMBERS
 from scuttled.runtime import systemd
 from scuttled.runtime.error_text import first_error
@@ -41,19 +42,18 @@ def serve(
     *,
     say: Callable[[str], None],
     read: Callable[[], Loaded] | None = None,
-    invitation: str = "",
     is_watched: bool = False,
 ) -> None:
     """Run a daemon until it is asked to stop.
 
     `say` receives the start-up lines for people. `read` loads the configuration again at a reload.
-    With an `invitation`, the node joins the cluster of the node that issued it. `is_watched` means
-    that a person reads the start-up lines and no log keeps them, so they may contain a secret.
+    `is_watched` means that a person reads the start-up lines and no log keeps them, so they may
+    contain a secret.
 
     Raises ScuttledError if the daemon can't start or its disk fails.
     """
     try:
-        daemon = Daemon(loaded, say=say, read=read, invitation=invitation, is_watched=is_watched)
+        daemon = Daemon(loaded, say=say, read=read, is_watched=is_watched)
         trio.run(daemon.run)
     except BaseExceptionGroup as group:
         error = first_error(group)
@@ -72,7 +72,6 @@ class Daemon:
         say: Callable[[str], None],
         environment: Environment | None = None,
         read: Callable[[], Loaded] | None = None,
-        invitation: str = "",
         is_watched: bool = False,
     ) -> None:
         """Prepare a daemon; nothing is opened yet.
@@ -86,7 +85,6 @@ class Daemon:
         self.parts: Parts | None = None  # None until start-up is complete
         self._say = say
         self._read_config = read
-        self._invitation = invitation
         self._is_watched = is_watched
         self._started = self.environment.now()
         self._signals = Signals()
@@ -183,13 +181,7 @@ class Daemon:
                 # answers them.
                 listening.start_soon(parts.rule_runner.keep_running)
                 parts.peering.start(self.config.peers)
-                if self._invitation:
-                    try:
-                        parts.peering.accept(self._invitation)
-                        if parts.node.alone and (notes := parts.node.merge_notes()):
-                            logger.info("%s", "; ".join(notes))
-                    except Refused as error:  # the node is in another cluster, and stays there
-                        logger.warning("not joined: %s (hint: %s)", error.message, error.hint)
+                self._start_joining(parts)
                 self._print_summary(parts)
                 await self._print_join_command(parts)
                 self._notify_ready(parts)
@@ -202,6 +194,17 @@ class Daemon:
             with trio.move_on_after(GRACE_S):
                 await self._shut_down(parts)
             nursery.cancel_scope.cancel()
+
+    def _start_joining(self, parts: Parts) -> None:
+        """Join by an invitation if there is one, and have `status` and reloads follow that."""
+        peering = parts.peering
+        peering.start_joining(self.config.join, self.loaded.origins.get("join", ""))
+        parts.status.add_problem_source(peering.problems)
+
+        def prepare_reload(config: Config) -> Callable[[], None]:
+            return partial(peering.use_invitation, peering.read_invitation(config.join))
+
+        parts.reload.register(prepare_reload)
 
     def _notify_ready(self, parts: Parts) -> None:
         systemd.notify(f"READY=1\nSTATUS={parts.status.status_line()}", self.environment.environ)
@@ -226,7 +229,7 @@ class Daemon:
         is_alone = (
             trust is not None and trust.is_standalone and not len(parts.gossip.dialer.targets)
         )
-        if not is_alone or self.config.insecure:
+        if not is_alone or parts.gossip.dialer.join is not None or self.config.insecure:
             return
         if not parts.peering.is_reachable:
             self._say(

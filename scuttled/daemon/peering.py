@@ -3,11 +3,15 @@
 The daemon dials the peers of three lists: those of the configuration, saved ones (a file in the
 state directory, replaced as a whole), and joined ones, which last until the daemon stops. The saved
 file is checked like any input: a line that is not a valid address is logged and skipped.
+
+A node has at most one join by invitation that is not done. It is saved, too (see joining), and ends
+when the inviter admits the node, by `part`, or when another invitation replaces it.
 """
 
 import logging
 from collections.abc import Iterable
 from concurrent.futures import Future
+from dataclasses import replace
 from shlex import quote
 from typing import Any
 
@@ -19,16 +23,23 @@ from scuttled.config.address import (
     parse_peer,
 )
 from scuttled.config.settings import toml
+from scuttled.daemon.joining import (
+    configured_invitation,
+    is_from_flag,
+    join_to_text,
+    read_join,
+    usable_invitation,
+)
 from scuttled.errors import (
     ConfigError,
-    DataError,
     Refused,
+    ScuttledError,
     StorageError,
     Unavailable,
     UsageError,
     not_installed,
 )
-from scuttled.gossip.dialer import Dialer
+from scuttled.gossip.dialer import INVITATION_HINT, Dialer
 from scuttled.gossip.targets import (
     CONFIGURED,
     FULL,
@@ -36,17 +47,19 @@ from scuttled.gossip.targets import (
     JOINED,
     SAVED,
     TARGETS_MAX,
+    Join,
     Peer,
     Target,
     normalize,
 )
+from scuttled.membership.notices import Problem
 from scuttled.replica.signatures import id_of_key
 from scuttled.replica.update import Instant
 from scuttled.runtime.threads import Steps
-from scuttled.storage.directory import PEERS, read_peers
+from scuttled.storage.directory import JOIN, PEERS, read_peers
 from scuttled.storage.flusher import SmallFiles
-from scuttled.trust.invitations import ADDRESSES_MAX, SECRET_BYTES, Invitation, read_line
-from scuttled.units import format_names
+from scuttled.trust.invitations import ADDRESSES_MAX, ON_DISK, SECRET_BYTES, Invitation
+from scuttled.units import format_duration, format_names
 
 logger = logging.getLogger(__name__)
 
@@ -69,7 +82,10 @@ class Peering:
         self._name = name
         # Targets that come from an invitation, by its first address; at most TARGETS_MAX.
         self._invited_targets: dict[str, Target] = {}
+        self._configured_id = ""  # of the invitation in the configuration, if there is one
+        self._join_saving = ON_DISK  # the latest change of the saved join
         dialer.on_joined = self._on_joined
+        dialer.on_refused = self._on_refused
 
     def start(self, configured: Iterable[str]) -> None:
         """Dial the configured peers and the saved ones."""
@@ -134,7 +150,9 @@ class Peering:
         invitation of another cluster than this node's.
         """
         if invitation:
-            return self.accept(invitation, merge=merge)
+            answer = self.accept(invitation, merge=merge)
+            yield self._join_saving  # the caller may restart the daemon at once
+            return answer
         check_no_invitation(*addresses)
         for text in addresses:
             parse_peer(text)
@@ -146,24 +164,28 @@ class Peering:
             saving.result()
         return {"added": self._dial(addresses, JOINED), "known": known}
 
+    # --- joining by an invitation ---
+
     def accept(self, line: str, *, merge: bool = False) -> dict[str, Any]:
         """Join the cluster by an invitation; see `join`."""
-        invitation = read_line(line)
+        return self._begin(Join(usable_invitation(line), merge, self._configured_id))
+
+    def _begin(self, join: Join) -> dict[str, Any]:
+        """Begin a join, in place of any earlier one. Raises ScuttledError before any change."""
+        invitation = join.invitation
         targets = self.dialer.targets
-        for text in invitation.addresses:
-            parse_peer(text)
-        if not invitation.addresses:
-            raise DataError("the invitation contains no address")
         trust = self._node.trust
         if trust is None:
             raise not_installed("joining by an invitation", "secure")
         if invitation.key == trust.key:
             raise UsageError("this node issued that invitation: use it on another machine")
-        if not merge:
+        if not join.merge:
             self._check_not_merging(invitation)
         known = next(filter(None, map(targets.find, invitation.addresses)), None)
         if known is None and len(targets) >= TARGETS_MAX:
             raise UsageError(f"too many peers: can't add 1 (at most {TARGETS_MAX})")
+        self._stop_inviting(keep=known)
+        self._set_join(join)
         trust.pin(invitation.key)
         if known is not None:
             known.invite(invitation)
@@ -174,6 +196,112 @@ class Peering:
             self._invited_targets.clear()
         self._invited_targets[target.text] = target
         return {"added": [target.text], "known": []}
+
+    def _stop_inviting(self, keep: Target | None = None) -> None:
+        """Stop using the invitation of the pending join, except at the target `keep`."""
+        for target in list(self.dialer.targets):
+            if target.invitation is not None and target is not keep:
+                target.invitation = None
+                if target.origin == INVITED:
+                    self.dialer.part(target.text, f"{self._name} gave up this invitation")
+
+    def _set_join(self, join: Join | None) -> None:
+        """Replace the join that is not done, and save it. A failure to save it is logged."""
+        self.dialer.join = join
+        self.dialer.join_error = None
+        if self._files is None:
+            return
+
+        def warn(done: Future[None]) -> None:
+            if error := done.exception():
+                logger.warning("the state of the join will be lost at a restart: %s", error)
+
+        self._join_saving = self._files.save(JOIN, lambda: join_to_text(self.dialer.join))
+        self._join_saving.add_done_callback(warn)
+
+    def start_joining(self, join: str, origin: str) -> None:
+        """Go on with the join of an earlier run, or use the invitation of the configuration.
+
+        `join` is the value of `cluster.join`, and `origin` where that was set. Raises ScuttledError
+        if the node needs that invitation, and it is missing or invalid.
+        """
+        try:
+            saved = read_join(self._files.directory.path) if self._files is not None else None
+        except StorageError as error:
+            saved, self.dialer.join_error = None, error
+        if self._node.trust is not None:
+            self.dialer.join = saved
+        if saved is not None and not saved.refusal:
+            try:
+                self._begin(saved)
+            except ScuttledError as error:
+                self._on_refused(saved.invitation, error.message)
+        invitation = self.read_invitation(join, origin)
+        self.use_invitation(invitation)
+
+        # On the command line, an invitation also tells a member at which address another one is.
+        if invitation is None or self.dialer.join is not None or not is_from_flag(join, origin):
+            return
+        is_dialled = any(map(self.dialer.targets.find, invitation.addresses))
+        if id_of_key(invitation.key) in self._node.members.known and not is_dialled:
+            self._begin(Join(invitation, configured=invitation.id))
+
+    def read_invitation(self, join: str, origin: str = "") -> Invitation | None:
+        """Return the invitation of the configuration. Changes nothing, and may run in a thread.
+
+        Its file may be removed after the join, or once the join is saved. Until then this raises
+        ScuttledError if it can't be read.
+        """
+        if not join:
+            return None
+        trust = self._node.trust
+        if trust is None:
+            raise not_installed("joining by an invitation", "secure")
+        try:
+            return configured_invitation(join, origin, self.dialer.environment.environ)
+        except ConfigError as error:
+            if trust.is_standalone and self.dialer.join is None:
+                raise
+            logger.debug("%s", error.message)
+            return None
+
+    def use_invitation(self, invitation: Invitation | None) -> None:
+        """Join by the invitation of the configuration, at a start or a reload, if that is needed.
+
+        It is not needed by its issuer, nor by any other node of that cluster. A pending join goes
+        on unless the configuration has changed since it began.
+        """
+        self._configured_id = invitation.id if invitation is not None else ""
+        trust = self._node.trust
+        if invitation is None or trust is None or invitation.key in trust.known:
+            return
+        join = self.dialer.join
+        if join is not None and not join.refusal and join.configured == invitation.id:
+            return
+        try:
+            self._begin(Join(invitation, configured=invitation.id))
+        except (Refused, UsageError) as error:  # the node stays in the cluster that it has
+            logger.warning("not joined: %s (hint: %s)", error.message, error.hint)
+            return
+        if self._node.alone and (notes := self._node.merge_notes()):
+            logger.info("%s", "; ".join(notes))
+
+    def problems(self) -> list[Problem]:
+        """Return a problem while a join is not done."""
+        if error := self.dialer.join_error:
+            return [Problem("join", f"a join was not completed: {error.message}", error.hint)]
+        join = self.dialer.open_join
+        if join is None:
+            return []
+        words = f"this node has not joined: {join.summary}"
+        hint = "get a new one (scuttled invite, on a member), then scuttled join LINE here"
+        late_ms = self.dialer.environment.now().wall_ms - join.invitation.expires_ms
+        # An expired one is still tried: this clock may be wrong, or only the answer was lost.
+        if not join.refusal and late_ms >= 0:
+            words += f", and the invitation expired {format_duration(late_ms / 1000)} ago"
+        elif not join.refusal:
+            hint = "start the machine that issued it, or see why it fails: scuttled peers"
+        return [Problem("join", words, f"{hint}; to give up: scuttled part {quote(join.address)}")]
 
     def _check_not_merging(self, invitation: Invitation) -> None:
         """Raise Refused if the invitation would merge two clusters: a node that joins brings its
@@ -195,9 +323,24 @@ class Peering:
             )
 
     def _on_joined(self, target: Target, peer: Peer) -> None:
+        logger.info("joined the cluster of %s, at %s", peer.name, peer.address)
+        self._save_inviter(target)
+        self._set_join(None)  # files are saved in this order, so a crash can't lose both
+
+    def _on_refused(self, invitation: Invitation, reason: str) -> None:
+        """Keep the reason why the pending join has failed, and drop its secret."""
+        join = self.dialer.join
+        if join is None or join.invitation != invitation:
+            return
+        join = replace(
+            join, invitation=invitation._replace(secret=bytes(SECRET_BYTES)), refusal=reason
+        )
+        logger.warning("%s (hint: %s)", join.summary, INVITATION_HINT)
+        self._set_join(join)
+
+    def _save_inviter(self, target: Target) -> None:
         """Save the address of the node that accepted our invitation, so that it is dialled again
         after a restart."""
-        logger.info("joined the cluster of %s, at %s", peer.name, peer.address)
         if target.origin not in (INVITED, JOINED):  # JOINED: dialled earlier without an invitation
             return
         target.origin = SAVED
@@ -214,6 +357,8 @@ class Peering:
             warn(error)
         else:
             saving.add_done_callback(lambda done: warn(done.exception()))
+
+    # --- saving and removing peers ---
 
     def _save(self, added: Iterable[str] = (), removed: Iterable[str] = ()) -> Future[None]:
         """Add and remove saved peers. Raises Refused, StorageError, UsageError."""
@@ -239,13 +384,16 @@ class Peering:
         return saving
 
     def part(self, addresses: list[str]) -> Steps[dict[str, Any]]:
-        """Stop dialling `addresses`, now and after a restart. Raises ScuttledError; then nothing
-        has changed.
+        """Stop dialling `addresses`, now and after a restart, and give up a join at one of them.
+        Raises ScuttledError; then nothing has changed.
 
         The next start dials configured peers again; the answer lists them as `configured`.
         """
+        join = self.dialer.join
+        inviter = set(map(normalize, join.invitation.addresses)) if join is not None else set()
         for text in addresses:
-            self._check_known(text)
+            if normalize(text) not in inviter:
+                self._check_known(text)
         parting = {normalize(text) for text in addresses}
         if saved := [text for text in self._saved if normalize(text) in parting]:
             yield (saving := self._save(removed=saved))
@@ -255,6 +403,12 @@ class Peering:
             target = self.dialer.part(text, f"{self._name} removed this peer")
             if target is not None and target.origin == CONFIGURED:
                 configured.append(text)
+        if join is not None and join is self.dialer.join and parting & inviter:
+            self._stop_inviting()
+            self._set_join(None)
+            if self._configured_id:  # the next start uses that invitation again
+                configured = [t for t in addresses if t in configured or normalize(t) in inviter]
+            yield self._join_saving
         return {"parted": addresses, "configured": configured}
 
     def _check_known(self, text: str) -> None:

@@ -30,7 +30,7 @@ SET_AT_RUN_TIME = "scuttled logs --set-level, until a reload or a restart"
 
 # The fields of Config that a reload applies. The others need a restart.
 APPLIED = frozenset({
-    *("peers", "links", "max_clock_skew_s", "forget_after_s", "keep_deleted_s", "rejoin"),
+    *("peers", "join", "links", "max_clock_skew_s", "forget_after_s", "keep_deleted_s", "rejoin"),
     *("max_size", "enforce", "read_only", "tls_ca", "tls_cert", "tls_key", "verify_names"),
     *("render", "on", "http_write", "http_hosts", "http_token", "log_level", "log_format"),
 })  # fmt: skip

@@ -23,9 +23,9 @@ import trio
 from scuttled.backoff import Backoff
 from scuttled.config.address import is_loopback, parse_address
 from scuttled.environment import Environment
-from scuttled.errors import ConfigError, RemoteProtocolError, not_installed
+from scuttled.errors import ConfigError, RemoteProtocolError, StorageError, not_installed
 from scuttled.gossip.admission import DIAL_ERRORS, ConnectionGate
-from scuttled.gossip.targets import CONFIGURED, FULL, INVITED, DialMode, Peer, Target, Targets
+from scuttled.gossip.targets import CONFIGURED, FULL, INVITED, DialMode, Join, Peer, Target, Targets
 from scuttled.node.node import Node
 from scuttled.protocol.handshake import Channel, Refusal
 from scuttled.protocol.link import Link
@@ -103,10 +103,24 @@ class Dialer:
         self._nursery: trio.Nursery | None = None  # of `run`
         self.is_leaving = False  # nothing more is dialled
         self.failures = 0  # failed dials so far
-        # Which inviter has refused this node, and why; "" after an invitation was accepted.
-        self.rejection = ""
+        # The latest join by an invitation, until it is done or given up. The daemon keeps it.
+        self.join: Join | None = None
+        # Why the join of an earlier run can't be read, until there is another one.
+        self.join_error: StorageError | None = None
         # Called when an invitation was accepted, with the target and the peer that did so.
         self.on_joined: Callable[[Target, Peer], None] = lambda target, peer: None
+        # Called when an invitation was refused, with the reason.
+        self.on_refused: Callable[[Invitation, str], None] = lambda invitation, reason: None
+
+    @property
+    def open_join(self) -> Join | None:
+        """The join that is not done, unless this node belongs to the inviter's cluster anyway."""
+        join, trust = self.join, self.node.trust
+        if join is None or trust is None:
+            return None
+        # A node admits its inviter before it has received anything, and may have crashed then.
+        is_in_cluster = join.invitation.key in trust.known and not self.node.alone
+        return None if is_in_cluster else join
 
     # --- targets ---
 
@@ -513,17 +527,13 @@ class Dialer:
         is_invited = invitation is not None and link.channel.key == invitation.key
         if is_invited and link.peer is not None:
             peer.on_connected(link.peer)
-            self.rejection = ""
             self.targets.mark_joined(target, peer)
             self.on_joined(target, peer)
-        if link.ended is not None and link.ended.code == Code.INVITATION:
-            # It would be refused again.
-            target.invitation = None
+        if invitation is not None and link.ended and link.ended.code == Code.INVITATION:
+            target.invitation = None  # it would be refused again
+            self.on_refused(invitation, link.ended.text)
             if target.origin == INVITED:
-                message = link.ended.text
-                self.rejection = f"the invitation from {target.text} was refused: {message}"
-                logger.warning("%s (hint: %s)", self.rejection, INVITATION_HINT)
-                self.part(target.text, message)
+                self.part(target.text, link.ended.text)
 
     # --- all links, whichever end has dialled ---
 

@@ -188,6 +188,28 @@ class Target:
             peer.label = self.text if use_text else f"{peer.address} ({self.text})"
 
 
+@dataclass(frozen=True, slots=True)
+class Join:
+    """A join by invitation that is not done: it is pending, or was refused."""
+
+    invitation: Invitation
+    merge: bool = False  # it may merge two clusters
+    # The id of the invitation that was configured when it began, or "". Another one replaces it.
+    configured: str = ""
+    refusal: str = ""  # why it is no longer tried; "" while it is pending
+
+    @property
+    def address(self) -> str:
+        """The address by which it is displayed."""
+        return self.invitation.addresses[0]
+
+    @property
+    def summary(self) -> str:
+        if self.refusal:
+            return f"the invitation from {self.address} was refused: {self.refusal}"
+        return f"the join by the invitation from {self.address} is pending"
+
+
 class Targets:
     """The targets of one node, by their address in its normal form."""
 

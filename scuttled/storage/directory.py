@@ -1,6 +1,7 @@
 """The state directory: its lock, the identity of its node, and the detection of copies.
 
     journal.N   updates that are not in the database yet: see storage/journal
+    join        a join by invitation that is not done, with its secret: see daemon/joining
     lock        | pid, 10 wide | blank | state | newline |     held by flock while a daemon runs
     identity    node id, life and a checksum, as text; replaced as a whole
     peers       the addresses of `join --save`, a line each
@@ -37,6 +38,7 @@ FILE = "scuttled.db"
 LOCK = "lock"
 IDENTITY = "identity"
 PEERS = "peers"
+JOIN = "join"
 RESERVE = "reserve"
 RESERVE_BYTES = 1 << 20
 RESERVE_SHARE = 8  # on a small volume the reserve is an eighth of it
@@ -194,8 +196,9 @@ class Directory:
         invitation, which would then work twice.
         """
         path = self.path / name
+        mode = 0o600 if name == JOIN else None  # a secret never inherits a wider mode
         with disk_errors(path, "can't write"):
-            with replacing(path, self.path / f"{name}.new") as file:
+            with replacing(path, self.path / f"{name}.new", mode=mode) as file:
                 file.write(text.encode())
             sync_folder(self.path)
 

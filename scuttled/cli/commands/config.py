@@ -26,16 +26,33 @@ def config() -> None:
 def check(settings: Settings, file: str | None = argument("[FILE]")) -> None:
     """Check the configuration file and the environment.
 
-    FILE defaults to the one that the daemon reads. Exits with 78 if something is invalid.
+    FILE defaults to the one that the daemon reads. Exits with 78 if something is invalid. Warns of
+    SCUTTLED_* variables that have no effect.
 
     Examples:
         scuttled config check
         scuttled config init > scuttled.toml && scuttled config check scuttled.toml
     """
     from scuttled.config.config import load
+    from scuttled.config.settings import names_file
 
-    path = load(settings.environ, file=file, flags={}).path
+    _warn_of_variables(settings)
+    loaded = load(settings.environ, file=file, flags={})
+    # Only the daemon may be able to read a file, and it is not needed once the node has joined.
+    join = loaded.config.join
+    if join and (not names_file(join) or (os.path.isfile(join) and os.access(join, os.R_OK))):
+        from scuttled.daemon.joining import configured_invitation
+
+        configured_invitation(join, loaded.origins["join"], settings.environ)
+    path = loaded.path
     settings.done(f"{path or 'no file, defaults only'}: valid", file=path, ok=True)
+
+
+def _warn_of_variables(settings: Settings) -> None:
+    from scuttled.config.variables import unknown_variables
+
+    for warning in unknown_variables(settings.environ):
+        settings.say(f"warning: {warning}")
 
 
 @command("config show")
@@ -50,6 +67,7 @@ def show(
         scuttled config show
         scuttled config show --origin
     """
+    _warn_of_variables(settings)
     try:
         running = settings.request("config")["settings"]
         rows = [(row["key"], str(row["value"]), row["origin"]) for row in running]

@@ -44,7 +44,7 @@ _SETTINGS = {
 def serve(
     settings: Settings,
     pieces: tuple[str, ...] = argument("[...]", blank=True),
-    join: str | None = option("--join LINE", "Join with this invitation; - reads standard input."),
+    join: str | None = option("--join LINE", "Join with this invitation, or file; - is stdin."),
     file: str | None = option("--config FILE", "Configuration file."),
     **flags: object,
 ) -> None:
@@ -62,9 +62,12 @@ def serve(
         scuttled serve --npm 127.0.0.1:7000=default
         scuttled serve --memory --listen 127.0.0.1:0 --socket /tmp/s.sock
     """
+    import logging
+
     from scuttled.cli.commands.join import invitation_of
     from scuttled.config import config
     from scuttled.config.address import looks_like_invitation
+    from scuttled.config.variables import unknown_variables
     from scuttled.daemon import daemon
     from scuttled.runtime.logs import log_repeats, set_up_logging
 
@@ -74,7 +77,9 @@ def serve(
             "unexpected argument: serve takes only options",
             hint="scuttled serve --help",
         )
-    overrides = {**flags, "socket": settings.socket}
+    if join:
+        join = invitation_of((join, *pieces), None) or join
+    overrides = {**flags, "socket": settings.socket, "join": join}
 
     def read() -> config.Loaded:
         return config.load(os.environ, file=file, flags=overrides)
@@ -83,14 +88,9 @@ def serve(
     os.umask(os.umask(0) & 0o077)  # a umask that removes our own rights would make files unusable
     tracebacks = settings.verbose > 1
     set_up_logging(loaded.config.log_level, loaded.config.log_format, tracebacks=tracebacks)
+    for warning in unknown_variables(os.environ):
+        logging.getLogger(__name__).warning("%s", warning)
     try:
-        invitation = (invitation_of((join, *pieces), None) or join) if join else ""
-        daemon.serve(
-            loaded,
-            say=output.say,
-            read=read,
-            invitation=invitation,
-            is_watched=output.stderr_is_tty(),
-        )
+        daemon.serve(loaded, say=output.say, read=read, is_watched=output.stderr_is_tty())
     finally:
         log_repeats(rest=True)

@@ -81,6 +81,7 @@ GIVEN = {  # by option: its text, and the value
     "data": ("/d", Path("/d")),
     "cluster": ("blue", "blue"),
     "peers": ("db1", ("db1",)),
+    "join": ("credential:invitation", "credential:invitation"),
     "listen": ("[::1]:0", "[::1]:0"),
     "advertise": ("web1:7", "web1:7"),
     "links": ("7", 7),
