@@ -21,7 +21,7 @@ from scuttled.control.daemon_operations import model_rows
 from scuttled.control.member_rows import absent_rows, headcount
 from scuttled.control.server import Control
 from scuttled.environment import Environment
-from scuttled.gossip.dialer import INVITATION_HINT, REFUSAL_HINTS
+from scuttled.gossip.dialer import REFUSAL_HINTS
 from scuttled.gossip.gossip import SKEW_MS, Gossip
 from scuttled.gossip.targets import FULL, PEERS_MAX, SAVED, Peer, Target
 from scuttled.membership.addresses import is_dialable, is_remote, seen_hosts
@@ -134,7 +134,11 @@ class Diagnosis:
             if target.origin != SAVED or self.node.alone or self.node.catch_up.is_blank
             for peer in self.missing_peers(target)
         ]
-        return [*messages, *filter(None, [self.gossip.dialer.rejection])]
+        if join := self.gossip.dialer.open_join:
+            messages.append(join.summary)
+        if error := self.gossip.dialer.join_error:
+            messages.append(error.message)
+        return messages
 
     # --- problems ---
 
@@ -149,7 +153,7 @@ class Diagnosis:
         missing = node.catch_up.check(now)
         if isolation := list(self._isolation_problems(now)):
             yield from isolation
-        elif missing and not self._may_be_behind(now):
+        elif missing and not (self._may_be_behind(now) or self.gossip.dialer.open_join):
             yield Problem("catch-up", f"{NOT_CAUGHT_UP}: {missing}", "scuttled peers")
         waiting = waiting_deletions(node, now.wall_ms)
         if waiting["oldest_ms"] >= DELETIONS_BLOCKED_MS and waiting["held_up_by"]:
@@ -224,8 +228,6 @@ class Diagnosis:
             if end.code != Code.EXPELLED
         ][:NAMED_MAX]
         reasons = [f"{host} was refused: {end.text}" for host, end in refused]
-        if rejection := self.gossip.dialer.rejection:
-            reasons.append(rejection)
         if only_self := [t.text for t in self.targets if t.peers and not self.remote_peers(t)]:
             reasons.append(f"{', '.join(only_self)} leads to this node itself")
         if not (unlinked or links or reasons or any(map(self.missing_peers, self.targets))):
@@ -247,8 +249,6 @@ class Diagnosis:
     def _isolation_hint(self, members: list[Member], refusals: list[End]) -> str:
         """Return the command that is most likely to establish a link."""
         hints = [p.hint for p in self.targets.peers() if p.state == "refused"]
-        if self.gossip.dialer.rejection:
-            hints.append(INVITATION_HINT)
         hints += [ADMISSION_HINTS.get(end.code, "") for end in refusals]
         if hint := next(filter(None, hints), ""):
             return hint
