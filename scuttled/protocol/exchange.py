@@ -13,6 +13,9 @@ key about once. Two rules keep nodes from waiting for each other:
 * A peer that has sent its CLOCK is only held for a link on which updates are known to come, not for
   one where this node itself still waits for a CLOCK.
 
+*A paused exchange* shares nothing, and keeps what the peer sends, until it is resumed. It only asks
+for one model, so that the node can look at the answer before it trusts the peer (trust/screening).
+
 *Eager and lazy links.* If each update went over every link, a node with five links would receive it
 five times. A link therefore has a mode, which applies to all of its models:
 
@@ -40,7 +43,7 @@ request means that the peer did not wait long enough, as happens with slow disks
 
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from scuttled.errors import RemoteProtocolError, TooManySources
 from scuttled.protocol import codec
@@ -68,6 +71,9 @@ FUTURE_RETRY_S = 0.5
 # Models that may end on one link: as many as both ends can have together.
 STOPPED_MAX = 2 * 1024
 
+# Bytes that a peer may send while the exchange is paused.
+PAUSED_BYTES_MAX = 16 << 20
+
 UNFOLDED = "an earlier release can't abbreviate them: upgrade it"
 
 # Acknowledgements are collected for at most HAVE_DELAY_S seconds or HAVE_BYTES of data. They are
@@ -86,6 +92,17 @@ DUPLICATES_MAX = 2
 ASK_AGAIN_S = 1.0
 # A node with fewer links does not ask for lazy ones.
 LINKS_MIN = 3
+
+
+Kept = ClockMessage | FoldMessage | Delta | Reset
+
+
+class Pause(NamedTuple):
+    """The state of an exchange that is paused."""
+
+    model: str  # the only one with a session; its updates are kept, too
+    on_message: Callable[[], None]  # called when the peer has sent something
+    kept: list[Kept]  # in the order of arrival
 
 
 class LinkState:
@@ -148,6 +165,8 @@ class Exchange:
         self._lazy_s = LAZY_S  # how long they wait
         self._duplicates = 0  # DELTAs in a row without anything new
         self._asked_lazy_s = -inf  # when the peer was last asked to be lazy
+        # The host may set this before `begin`. It is None again after `resume`.
+        self.pause: Pause | None = None
 
     def begin(self, models: Iterable[Scuttlebutt], *, lazy: bool) -> None:
         """Start to share `models`. Called once, when the link is up.
@@ -155,6 +174,48 @@ class Exchange:
         If `lazy`, the link begins in lazy mode, provided that the peer supports it.
         """
         self.eager = not (lazy and self.link.supports(LAZY))
+        self._share(m for m in models if self.pause is None or m.name == self.pause.model)
+
+    def resume(self, now: Instant) -> None:
+        """End the pause: process what the peer has sent, and share all models.
+
+        Raises RemoteProtocolError if something of that is invalid.
+        """
+        assert self.pause is not None
+        kept = self.pause.kept
+        self.pause = None
+        self._share(m for m in self.host.models_to_share() if m.name not in self.sessions)
+        for message in kept:
+            try:
+                match message:
+                    case ClockMessage():
+                        self.receive_clock(message)
+                    case FoldMessage():
+                        self.receive_folds(message)
+                    case Delta():
+                        self.receive_delta(message, now)
+                    case Reset():
+                        self.receive_reset(message, now)
+            except TooManySources as error:
+                self.refuse_model(error.model, Code.SOURCES, error.message)
+        self.link.wake()
+        self.link.rearm()
+
+    def _keeps(self, message: Kept) -> bool:
+        """Keep a message if it has to wait for the end of a pause. Raises RemoteProtocolError."""
+        pause = self.pause
+        if pause is None:
+            return False
+        if self.link.bytes_in > PAUSED_BYTES_MAX:
+            raise RemoteProtocolError(f"more than {PAUSED_BYTES_MAX} bytes before a session began")
+        if message.model == pause.model and not isinstance(message, Delta | Reset):
+            return False
+        pause.kept.append(message)
+        if message.model == pause.model:
+            pause.on_message()
+        return True
+
+    def _share(self, models: Iterable[Scuttlebutt]) -> None:
         for model in models:
             # The peer would close the link at a clock that long.
             if model.overfull:
@@ -171,11 +232,14 @@ class Exchange:
     @property
     def synced(self) -> bool:
         """True if each end has on disk everything that the other one has reported."""
-        return self.link.up and all(session.synced for session in self.sessions.values())
+        is_open = self.link.up and self.pause is None
+        return is_open and all(session.synced for session in self.sessions.values())
 
     @property
     def lacks_models(self) -> bool:
         """True if the peer has models that it has not announced yet: it may hold their CLOCKs."""
+        if self.pause is not None:
+            return True
         announced = sum(
             not session.model.is_system and bool(session.their_clock and session.their_clock.times)
             for session in self.sessions.values()
@@ -204,7 +268,8 @@ class Exchange:
     def is_below(self, limit: int) -> bool:
         """Return whether the peer has reported clocks, and none beyond the timestamp `limit`."""
         clocks = [session.confirmed for session in self.sessions.values() if session.their_clock]
-        return bool(clocks) and all(time <= limit for clock in clocks for _, time in clock.items())
+        is_known = bool(clocks) and self.pause is None
+        return is_known and all(time <= limit for clock in clocks for _, time in clock.items())
 
     def shares(self, name: str) -> bool:
         """Return whether one end has announced the model to the other, and neither refused it."""
@@ -224,7 +289,7 @@ class Exchange:
         """Schedule what is new in `model`: updates, acknowledgements, or the model itself."""
         session = self.sessions.get(model.name)
         if session is None:
-            if self.link.up and model.name not in self.stopped:
+            if self.link.up and model.name not in self.stopped and self.pause is None:
                 self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
             return
         if session.joins != model.joins:
@@ -274,6 +339,8 @@ class Exchange:
     def receive_clock(self, message: ClockMessage) -> None:
         """Start or restart the session of a model as the peer asks, or refuse the model."""
         name = message.model
+        if self._keeps(message):
+            return
         if name in self.stopped:
             # Refuse it again: an older release ignores a refusal that arrives before it has a
             # session for the model.
@@ -290,10 +357,12 @@ class Exchange:
         self.link.moved_s = self.link.received_at.mono_s
         if session.our_clock is None:
             self._ask_for_updates(session, self.link.moved_s)
+        if self.pause is not None:
+            self.pause.on_message()
 
     def receive_folds(self, message: FoldMessage) -> None:
         """Add the peer's folds to a model, which may open its session."""
-        if (session := self.sessions.get(message.model)) is not None:
+        if not self._keeps(message) and (session := self.sessions.get(message.model)) is not None:
             was_complete = session.has_their_folds
             try:
                 session.receive_folds(message)
@@ -339,6 +408,8 @@ class Exchange:
 
         Raises RemoteProtocolError if the model has no session or an update is invalid.
         """
+        if self._keeps(delta):
+            return
         session = self.sessions.get(delta.model)
         if session is None:
             if delta.model in self.stopped:
@@ -371,7 +442,7 @@ class Exchange:
 
     def receive_reset(self, message: Reset, now: Instant) -> None:
         """Gather a part of the peer's state. Hand the state to the node once it is complete."""
-        if (session := self.sessions.get(message.model)) is not None:
+        if not self._keeps(message) and (session := self.sessions.get(message.model)) is not None:
             snapshot = session.receive_reset(message, now)
             self._note_received(session, message, now)
             if snapshot is not None:
@@ -420,7 +491,7 @@ class Exchange:
         """Return the session on another link for which the CLOCK of `session` has to wait."""
         knows_peer = session.their_clock is not None
         may_bring_news = self.link.receives and (not knows_peer or session.lacks_updates())
-        if session.sends_all or not may_bring_news:
+        if session.sends_all or not may_bring_news or self.pause is not None:
             return None
         for exchange in self._others():
             other = exchange.sessions.get(session.model.name)
