@@ -111,6 +111,8 @@ class Dialer:
         self.on_joined: Callable[[Target, Peer], None] = lambda target, peer: None
         # Called when an invitation was refused, with the reason.
         self.on_refused: Callable[[Invitation, str], None] = lambda invitation, reason: None
+        if node.screening is not None:
+            node.screening.is_dialling = self._has_first_dials
 
     @property
     def open_join(self) -> Join | None:
@@ -150,6 +152,15 @@ class Dialer:
         self.is_leaving = True
         for target in self.targets:
             target.dialling.cancel()
+
+    def _has_first_dials(self) -> bool:
+        """Return whether a peer has no result yet. An inviter is one node at all its addresses."""
+        return any(
+            peer.state == "connecting" and not (peer.link and peer.link.peer)
+            for target in self.targets
+            if not target.encrypted
+            for peer in self.targets.displayed_peers(target)
+        )
 
     # --- names ---
 
@@ -547,6 +558,14 @@ class Dialer:
                 peer.mark_up()
             if peer is dialled:
                 self._settle_invitation(target, peer, link)
+        # The network is back, and the other peers have only a moment to report expulsions. A dial
+        # that began during the outage may hang for much longer.
+        if link.exchange.pause is not None and len(self.node.links) == 1:
+            for peer in self.targets.peers():
+                if peer.connecting is not None and peer.state != "connecting":
+                    peer.connecting.cancel()
+                if peer.link is None:
+                    peer.wakeup.ring()
 
     def on_link_down(self, link: Link) -> None:
         """Update the peers to which a link has ended.
