@@ -65,6 +65,7 @@ from scuttled.replica.update import TICKS_PER_MS, Instant, NodeId, source_text
 from scuttled.replica.version_vector import Clock
 from scuttled.subscribers import Subscribers
 from scuttled.trust.invitations import Invitations
+from scuttled.trust.screening import Screening
 from scuttled.trust.trust import KEYS, Trust, statement_verifier
 from scuttled.units import format_names
 from scuttled.version import __version__
@@ -132,6 +133,7 @@ class Node(Host[Link]):
         self.self_check = SelfCheck(self.verifier, self.notices)
 
         self.trust: Trust | None = None  # None if nodes have no keys
+        self.screening: Screening | None = None  # the same
         if keyring is not None:
             author.verifiers = {KEYS: statement_verifier(keyring.check, author.verifier)}
             keys = self._add(Map(KEYS, author))
@@ -139,6 +141,7 @@ class Node(Host[Link]):
                 keys, keyring, invitations or Invitations(), self.members, self.links, self.notices,
                 wrote=lambda: self.accepted(keys),
             )  # fmt: skip
+            self.screening = Screening(self.trust, self.members, self.links)
         self.gate = self.trust or Gate()
 
         # --- clocks, and states that were lost or replaced
@@ -411,6 +414,8 @@ class Node(Host[Link]):
                 self.notices.warn(f"more than one member is named {name} (hint: scuttled members)")
             self.capacity.is_stale = True
         self.failure_detector.maintain(now)
+        if self.screening is not None:
+            self.screening.check(now)
         self._check_catch_up(now)
         self.self_check.maintain(now, self.max_skew_ms, compares=self.settings.compares)
         for model in self.cleanup.maintain(self.models.values(), links, now, alone=self.alone):
@@ -433,6 +438,7 @@ class Node(Host[Link]):
             or self.failure_detector.is_in_progress
             or self.cleanup.is_in_progress
             or (self.catch_up.missing and self.links)
+            or (self.screening is not None and self.screening.is_active)
         )
         return CHECK_SOON_S if is_soon else CHECK_S
 
@@ -614,6 +620,8 @@ class Node(Host[Link]):
         if self.alone or (self._is_newcomer and not link.is_program):
             self._shed_deletions()
         self._check_catch_up(now)  # the peer has to know whether this node is blank
+        if self.screening is not None:
+            self.screening.on_link(link)
         self.links[peer.node_id] = link
         self.members.names.setdefault(peer.node_id, peer.name)
         # If it was shut down, its new row may never arrive.
