@@ -234,7 +234,7 @@ def _wrap_table(rows: list[list[str]]) -> Iterator[str]:
 
 # Questions are mostly about running scuttled, then about programs that use it. The pages that are
 # in neither list are for people who change it.
-_OPERATOR_TOPICS = ("backup", "machines", "operations", "security", "troubleshooting")
+_OPERATOR_TOPICS = ("backup", "machines", "operations", "security", "troubleshooting", "unattended")
 _PROGRAMMER_TOPICS = (
     "client",
     "commands",
