@@ -165,7 +165,7 @@ class OnRule:
         names = [f"\\{name}" if name.startswith("-") else name for name in self.keys + self.events]
         model = ["-m", self.model] if self.model else []
         cursor = ["--cursor-file", cursor_file] if cursor_file else []
-        verb = ["watch"] if self.keys else ["on", *(["--from-now"] if cursor else [])]
+        verb = ["watch" if self.keys else "on", "--from-now"]
         limit = ["--command-timeout", self.command_timeout] if self.command_timeout else []
         return ["-j", *model, *verb, *cursor, *limit, *names, "--", *shell_argv(self.run)]
 

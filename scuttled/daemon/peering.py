@@ -59,7 +59,7 @@ from scuttled.runtime.threads import Steps
 from scuttled.storage.directory import JOIN, PEERS, read_peers
 from scuttled.storage.flusher import SmallFiles
 from scuttled.trust.invitations import ADDRESSES_MAX, ON_DISK, SECRET_BYTES, Invitation
-from scuttled.units import format_duration, format_names
+from scuttled.units import format_duration, format_names, natural_key
 
 logger = logging.getLogger(__name__)
 
@@ -312,7 +312,8 @@ class Peering:
         if inviter in members.known or (trust is not None and trust.is_member(inviter)):
             return
         wall_ms = self.dialer.environment.now().wall_ms
-        others = sorted(member.name or "a nameless node" for member in members.others(wall_ms))
+        others = [member.name or "a nameless node" for member in members.others(wall_ms)]
+        others.sort(key=natural_key)
         if others:
             raise Refused(
                 f"{self._name} is already in a cluster with {format_names(others)}: the invitation "

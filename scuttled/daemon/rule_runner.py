@@ -90,8 +90,6 @@ class RuleRunner:
                 else:
                     cursor = str(self._cursor_dir / _cursor_name(rule)) if self._cursor_dir else ""
                     args = rule.arguments(cursor)
-                    if "--from-now" not in args[: (end := args.index("--"))]:
-                        args.insert(end, "--from-now")
                 try:
                     code = await self._environment.run_scuttled(
                         ["--socket", self._socket, *args], partial(self._on_output, rule)

@@ -274,6 +274,8 @@ class RenderLoop:
             client.hello()
             absence.end()
             self._guard.begin(client)
+            if self._guard.holds(client):  # so that it is reported if that lasts
+                self._debounce.schedule(time.monotonic())
         if self._watched:
             self._begin_watch(client)
         while True:

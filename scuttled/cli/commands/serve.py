@@ -33,6 +33,7 @@ _SETTINGS = {
     "http_write": _setting("--http-write", "Allow HTTP clients to set and delete keys."),
     "http_hosts": _setting("--http-hosts NAME...", "Accept requests for this host name, too."),
     "http_token": _setting("--http-token FILE", "File with a token that TCP clients must send."),
+    "http_metrics": _setting("--http-metrics ADDR...", "Serve only metrics, without a token."),
     "npm": _setting("--npm ADDR=MODEL...", "Accept npm peers of MODEL at ADDR."),
     "npm_connect": _setting("--npm-connect ADDR=MODEL...", "Connect to an npm peer of MODEL."),
     "sync": _setting("--sync LEVEL", "off, normal (survives kill -9), full (power cuts)."),
