@@ -223,6 +223,9 @@ class Node(Host[Link]):
         """True if this node knows no other daemon. Programs may have its updates, though."""
         if self.alone:
             return True
+        # The rows of a linked daemon may not have arrived yet, although it has our updates.
+        if any(not link.is_program for link in self.links.values()):
+            return False
         # A repair of the clock may have removed the rows of others.
         return self.members.known.keys() <= {self.author.node_id} and not self.replaced.taken_back
 
