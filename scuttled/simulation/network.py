@@ -9,6 +9,9 @@ The streams implement trio's interfaces, so the I/O code around links runs on th
 connection breaks, the data in flight is lost, except for a part that may end in the middle of a
 frame.
 
+A lost packet delays its stream, as with TCP: it is sent again after RETRANSMIT_S, and that time
+doubles with each further loss. Real TCP often recovers sooner, when later packets arrive.
+
 Signatures and TLS are replaced by cheap stand-ins with the same guarantees. A signature is a keyed
 hash. Only the `KeyIssuer` of the run knows the seed of each key, so no machine can sign for
 another. A handshake exchanges the two keys over the stream. The simulation assumes that real TLS
@@ -40,6 +43,9 @@ PIECE_BYTES = 16 << 10  # maximum that arrives at once
 # A slow route buffers SLOW_S seconds of traffic, and at least SLOW_BYTES_MIN.
 SLOW_S = 4.0
 SLOW_BYTES_MIN = 1000
+PACKET_BYTES = 1220
+RETRANSMIT_S = 0.2  # as in Linux
+RETRANSMIT_SYN_S = 1.0  # the same while a connection is opened
 BACKLOG = 64  # connections that wait to be accepted
 # Probability that a stream with free space accepts data without waiting.
 READY_PROBABILITY = 0.7
@@ -54,6 +60,8 @@ class Route:
     blocks: int = 0  # number of faults that block it now
     delay_s: float = 0.001  # maximum delay of a piece
     bytes_per_s: float = 0.0  # 0: no limit
+    loss: float = 0.0  # share of the packets that are lost
+    bytes_max: float = inf  # larger packets never arrive, as in a tunnel with a small MTU
     pipes: "dict[Pipe, None]" = field(default_factory=dict)  # a set with a fixed order
 
     def block(self) -> None:
@@ -67,8 +75,21 @@ class Route:
 
     def heal(self) -> None:
         self.blocks = 0
-        self.bytes_per_s = 0.0
+        self.bytes_per_s = self.loss = 0.0
+        self.bytes_max = inf
         self.unblock()
+
+    def resending_s(self, size: int, rng: random.Random, first_s: float = RETRANSMIT_S) -> float:
+        """Return for how long lost packets delay a piece of `size` bytes."""
+        if min(size, PACKET_BYTES) > self.bytes_max:
+            return inf
+        losses_max = 0
+        for _ in range(0, size if self.loss else 0, PACKET_BYTES):
+            losses = 0
+            while rng.random() < self.loss:
+                losses += 1
+            losses_max = max(losses_max, losses)
+        return first_s * (2.0**losses_max - 1)
 
 
 class Pipe:
@@ -106,6 +127,7 @@ class Pipe:
                 delay_s = max(0.0, self._last_arrival_s - now_s) + size / self.route.bytes_per_s
             else:
                 delay_s = self.rng.uniform(0, self.route.delay_s)
+            delay_s += self.route.resending_s(size, self.rng)
             self._last_arrival_s = max(self._last_arrival_s, now_s + delay_s)
             self._pieces.append((self._last_arrival_s, data[:size]))
             self.size += size
@@ -150,7 +172,7 @@ class Pipe:
             if kept and self.rng.random() < 0.7:
                 due_s, last = kept[-1]
                 kept[-1] = due_s, last[: self.rng.randint(1, len(last))]
-            if self.route.blocks:
+            if self.route.blocks or self._last_arrival_s == inf:
                 kept.clear()
             self._pieces = deque(kept)
             self.size = sum(len(data) for _, data in kept)
@@ -272,6 +294,7 @@ class Network:
         self.rng = rng
         self.on_data = on_data
         self.delay_s = 0.001  # of routes that are created later
+        self.loss = 0.0  # the same
         self.listeners: dict[str, SimulatedListener] = {}
         # The machines that a name leads to. The name of a machine leads to itself.
         self.names: dict[str, tuple[str, ...]] = {}
@@ -283,7 +306,7 @@ class Network:
         self._count = 0
 
     def route(self, source: str, target: str) -> Route:
-        return self.routes.setdefault((source, target), Route(delay_s=self.delay_s))
+        return self.routes.setdefault((source, target), Route(delay_s=self.delay_s, loss=self.loss))
 
     def listen(self, name: str) -> SimulatedListener:
         listener = self.listeners[name] = SimulatedListener(self, name)
@@ -311,7 +334,8 @@ class Network:
         """
         forward = self.route(source, target)
         backward = self.route(target, source)
-        await trio.sleep(self.rng.uniform(0, forward.delay_s + backward.delay_s))
+        lost_s = sum(way.resending_s(1, self.rng, RETRANSMIT_SYN_S) for way in (forward, backward))
+        await trio.sleep(self.rng.uniform(0, forward.delay_s + backward.delay_s) + lost_s)
         if forward.blocks or backward.blocks:
             await trio.sleep_forever()
         if (listener := self.listeners.get(target)) is None:
