@@ -17,6 +17,7 @@ import trio
 from scuttled.environment import Environment
 from scuttled.errors import RemoteProtocolError
 from scuttled.gossip.admission import ConnectionGate, PendingConnection
+from scuttled.gossip.broken_links import BrokenLinks
 from scuttled.gossip.dialer import REFUSAL_HINTS, RETRY_MAX_S, Dialer
 from scuttled.gossip.overlay import Neighbours
 from scuttled.gossip.prober import Prober
@@ -24,13 +25,13 @@ from scuttled.gossip.targets import Targets
 from scuttled.membership.notices import Notices
 from scuttled.node.node import Node
 from scuttled.protocol.host import End
-from scuttled.protocol.link import Link
+from scuttled.protocol.link import BEAT_FRAME, Link
 from scuttled.protocol.messages import Code
 from scuttled.replica.update import Instant
 from scuttled.runtime.error_text import describe, describe_bug, first_error
 from scuttled.runtime.logs import FROM_STRANGERS
 from scuttled.runtime.threads import wait_for_future
-from scuttled.runtime.wakeup import PromptWakeup, Wakeup
+from scuttled.runtime.wakeup import PromptWakeup, Wakeup, sleep_to_next_period
 from scuttled.transport.stream_io import (
     LinkTimer,
     StreamReader,
@@ -98,6 +99,7 @@ class Gossip:
         self.neighbours = Neighbours(node, self.environment, self.dialer, links=links)
         self.prober = Prober(node, self.environment, self.gate, self.run_link)
         self.link_log = LinkLog(self.dialer.targets, self.now)
+        self.broken_links = BrokenLinks(node.links)
         self._incoming = 0  # incoming connections that are open
         self._leaving = False
         self._open: dict[Link, str] = {}  # all open links, with the address of the other end
@@ -178,6 +180,7 @@ class Gossip:
             self._open.pop(link, None)
             self._past_traffic.add(link)
             self.node.on_link_down(link)
+            self.broken_links.on_link_down(link, self.now())
             self.dialer.on_link_down(link)
             self.neighbours.on_link_down(link)
             self._closed.ring()
@@ -199,6 +202,7 @@ class Gossip:
         remote = self._open[link]
         reader = StreamReader(stream)
         is_skew_logged = False
+        data = b""
         while link.ended is None:
             if link.awaits is not None:
                 await wait_for_future(link.awaits)
@@ -206,7 +210,7 @@ class Gossip:
             elif link.unread is not None:
                 await trio.lowlevel.checkpoint()
                 data = b""
-            elif not (data := await reader.receive()):
+            elif not (data := await reader.receive(is_idle=data == BEAT_FRAME)):
                 message = "the connection was closed"
                 if link.peer is None:
                     message = f"{message} before HELLO, after {link.bytes_in} bytes"
@@ -241,6 +245,21 @@ class Gossip:
                     self.link_log.notices(self.node.notices)
                 self.node.waiters.wake()
         link.wake()
+
+    async def keep_beating(self) -> None:
+        """Show all peers once a second that this node is alive. Never returns.
+
+        All nodes do so at the full second of their wall clocks. If these agree, the BEATs of all
+        peers arrive together, and wake this machine once.
+        """
+        while True:
+            if self.node.links:
+                await trio.sleep(1 - self.now().wall_ms % 1000 / 1000)
+            else:
+                await sleep_to_next_period()
+            with self.turn:
+                for link in self.node.links.values():
+                    link.beat()
 
     async def leave(self, message: str) -> None:
         """Close every link with a message, and accept no new ones. Returns when all are closed."""

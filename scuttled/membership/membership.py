@@ -65,6 +65,9 @@ class Verdict(NamedTuple):
     found_ms: int
 
 
+Review = Callable[[NodeId, dict[NodeId, Verdict]], dict[NodeId, Verdict]]
+
+
 class Cut(NamedTuple):
     """Times that the clocks of all members cover on disk.
 
@@ -193,6 +196,9 @@ class Membership:
         self.names: dict[NodeId, str] = {}
         # The latest result of the failure detector.
         self.verdicts: dict[NodeId, Verdict] = {}
+        # Set by the failure detector. Takes the writer and the verdicts of a new row, and returns
+        # the verdicts that count on this node.
+        self.review: Review = lambda writer, verdicts: verdicts
         # The latest cut of each model.
         self.cuts: dict[str, Cut] = {}
         # Members that were shut down on purpose and do not run again, with the time in ms.
@@ -271,8 +277,9 @@ class Membership:
             key = row.slot.decode("utf-8", "replace")
             payload = b"" if row.kind == DELETED else row.payload
             if key == DOWN:
-                verdicts = _unpack(_VERDICT, payload)
-                self.verdicts = {NodeId(node_id): Verdict(*times) for node_id, *times in verdicts}
+                entries = _unpack(_VERDICT, payload)
+                verdicts = {NodeId(node_id): Verdict(*times) for node_id, *times in entries}
+                self.verdicts = self.review(node_of(source), verdicts)
             elif key.startswith(CUT):
                 self.cuts[key.removeprefix(CUT)] = Cut.unpack(payload)
             elif (node_id := _parse_node_id(key)) is not None:

@@ -10,7 +10,8 @@ each node a few small messages, and nothing while there are no queries. There ar
 * *Who has this?* A query with a `cut`: a node answers when its clocks on disk cover it.
 * *How far are you?* A query with `digests`: the answer contains the clocks that differ from the
   asker's.
-* *Who is there?* A query with neither.
+* *Who is there?* A query with neither. When it is repeated, it names the `missing` members, and a
+  node that has a working link with one of them vouches for it.
 
 An answer was true when it was given, and is valid for one life of its node: in a later one, the
 node may have lost data. An answer may also be lost with a link, so an Inquiry asks again until the
@@ -24,7 +25,8 @@ from weakref import WeakValueDictionary
 
 from scuttled.backoff import Backoff
 from scuttled.membership.membership import Membership
-from scuttled.protocol.link import Link
+from scuttled.protocol.codec import MISSING_MAX
+from scuttled.protocol.link import QUIET_S, Link
 from scuttled.protocol.messages import QUERIES, Query, Reply, Response, Times
 from scuttled.replica.hlc import Author
 from scuttled.replica.scuttlebutt import Scuttlebutt
@@ -63,7 +65,7 @@ class Queries:
         waiters: Subscribers,
     ) -> None:
         """`waiters` are woken when an answer arrives."""
-        self.other_round_s = -inf  # when another node last asked who is there
+        self.other_round_s = -inf  # when another node last began to ask who is there
         self._author = author
         self._models = models
         self._links = links
@@ -80,10 +82,11 @@ class Queries:
 
     # --- asking ---
 
-    def ask(self, inquiry: "Inquiry", wait_ms: int) -> None:
+    def ask(self, inquiry: "Inquiry", wait_ms: int, missing: tuple[NodeId, ...] = ()) -> None:
         """Send a query to all nodes. Their answers are added to `inquiry`."""
         self._count += 1
-        query = Query(self._incarnation, self._count, wait_ms, inquiry.cut, inquiry.digests)
+        cut, digests = inquiry.cut, inquiry.digests
+        query = Query(self._incarnation, self._count, wait_ms, cut, digests, missing)
         self._inquiries[self._count] = inquiry
         self._forward(query, self._links.values())
 
@@ -118,13 +121,14 @@ class Queries:
                 next_hop.respond(message)
         elif inquiry := self._inquiries.get(message.number):
             inquiry.answers.update(message.answers)
+            inquiry.vouched.update(message.vouched)
             self._waiters.wake()
 
     def _receive_query(self, link: Link, query: Query, now: Instant) -> None:
         key = (query.asker, query.number)
         if key in self._routes or query.asker == self._incarnation:
             return
-        if not (query.cut or query.digests):
+        if not (query.cut or query.digests or query.missing):
             self.other_round_s = now.mono_s
         until_s = now.mono_s + min(query.wait_ms, WAIT_MS_MAX) / 1000
         assert link.peer is not None
@@ -132,10 +136,19 @@ class Queries:
         if len(self._routes) > ROUTES_MAX:
             del self._routes[next(iter(self._routes))]
         self._forward(query, [other for other in self._links.values() if other is not link])
+        if vouched := tuple(n for n in query.missing if self._is_heard(n, now)):
+            link.respond(Response(query.asker, query.number, {}, vouched))
         if not self._answer(route) and len(self._deferred) < DEFERRED_MAX:
             self._deferred.append(route)
 
     # --- answering ---
+
+    def _is_heard(self, node_id: NodeId, now: Instant) -> bool:
+        """Return whether a node that answers queries has just sent something to this one."""
+        link = self._links.get(node_id)
+        if link is None or link.ended is not None or not link.supports(QUERIES):
+            return False
+        return now.mono_s - link.received_at.mono_s < QUIET_S
 
     def clocks_rose(self) -> None:
         """Answer the deferred queries whose cut is on disk now."""
@@ -190,6 +203,7 @@ class Inquiry:
         self.cut = cut or {}
         self.digests = digests or {}
         self.answers: dict[NodeId, Reply] = {}
+        self.vouched: set[NodeId] = set()  # alive according to a neighbour: see RollCall
         self._queries = queries
         self._backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
         self._retry_s = -inf
@@ -205,6 +219,19 @@ class Inquiry:
             wait_s = self._backoff.next_s()
             self._queries.ask(self, round(wait_s * 1000))
             self._retry_s = now.mono_s + wait_s
+        return missing
+
+
+class RollCall(Inquiry):
+    """The question who is there, repeated at a fixed interval with the names of the missing."""
+
+    def advance(self, now: Instant, wanted: Collection[NodeId]) -> list[NodeId]:
+        missing = self.missing(wanted)
+        if missing and now.mono_s >= self._retry_s:
+            # By the first query, which names no member, other nodes know that a round begins.
+            named = () if self._retry_s == -inf else tuple(missing[:MISSING_MAX])
+            self._queries.ask(self, round(RETRY_FIRST_S * 1000), named)
+            self._retry_s = now.mono_s + RETRY_FIRST_S
         return missing
 
 

@@ -20,6 +20,7 @@ from scuttled.length_prefixed import HEADER_BYTES, FrameReader
 from scuttled.printable import has_control, one_line
 from scuttled.protocol.messages import (
     Ask,
+    Beat,
     Bottleneck,
     Bye,
     ClockMessage,
@@ -63,12 +64,13 @@ SECRET_BYTES_MAX = 64  # secret of an invitation
 TYPES_MAX = 32  # data types whose flows are in one message
 BOTTLENECKS_MAX = 16  # of one data type
 PEERS_MAX = 1 << 16
+MISSING_MAX = 1024  # members that one QUERY names, or one RESPONSE vouches for
 RATE_MAX = 1e12  # updates per second; more than any machine can do
 
 HELLO, CLOCK, DELTA, HAVE, PING, PONG, BYE, ERROR, RESET, ASK, TELL, JOIN, PROOF = range(1, 14)
 QUERY, RESPONSE, PACE = range(14, 17)
 # 17 was DIGEST. It is sent only to peers whose HELLO lists `digests`.
-FOLD = 18
+FOLD, BEAT = 18, 19
 
 # --- readers of single fields ---
 
@@ -239,6 +241,7 @@ _number = _integer(TIMESTAMP_MAX)
 _hash = _integer(2**64 - 1)
 _buckets = _list(_integer(BUCKETS - 1), BUCKETS)
 _node_id = _bytes(NODE_ID_BYTES)
+_node_ids = _list(_node_id, MISSING_MAX, tuple)
 _bytes8 = _bytes(8)
 _times = _map(checked_source, _number)
 _address = _lenient(_label, "")
@@ -283,15 +286,20 @@ _MESSAGES: dict[int, tuple[Callable[..., Message], tuple[Reader, ...]]] = {
     TELL: (Tell, (_number, _label, _bytes8, _buckets, _sums, _map(_key, _hash))),
     JOIN: (Join, (_secret,)),
     PROOF: (Proof, (_bytes(32), _bytes(64))),
-    QUERY: (Query, (_bytes8, _number, _number, _map(_label, _times), _map(_label, _bytes8))),
-    RESPONSE: (Response, (_bytes8, _number, _map(_node_id, _reply))),
+    QUERY: (
+        Query, (_bytes8, _number, _number, _map(_label, _times), _map(_label, _bytes8), _node_ids),
+    ),
+    RESPONSE: (Response, (_bytes8, _number, _map(_node_id, _reply), _node_ids)),
     PACE: (PaceMessage, (_flag,)),
     FOLD: (FoldMessage, (_label, _list(_fold, FRAME_BYTES_MAX))),
+    BEAT: (Beat, ()),
 }  # fmt: skip
 _TYPES = {factory: kind for kind, (factory, _) in _MESSAGES.items()}
 _READERS = {kind: _fields(factory, *readers) for kind, (factory, readers) in _MESSAGES.items()}
 # How many fields at the end are left out if all of them are empty. Older releases do not know them.
-_OPTIONAL_FIELDS: dict[type, int] = {Hello: 1, ClockMessage: 4, Ping: 1, Pong: 1}
+_OPTIONAL_FIELDS: dict[type, int] = {
+    Hello: 1, ClockMessage: 4, Ping: 1, Pong: 1, Query: 1, Response: 1,
+}  # fmt: skip
 
 _pack = msgpack.Packer(autoreset=True).pack
 

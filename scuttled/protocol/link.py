@@ -45,10 +45,12 @@ from scuttled.protocol.handshake import (
 )
 from scuttled.protocol.host import End, Host
 from scuttled.protocol.messages import (
+    BEATS,
     FULL,
     PROBE,
     TRIAL,
     Ask,
+    Beat,
     Bye,
     ClockMessage,
     Code,
@@ -82,12 +84,19 @@ DRAW_BYTES = 64 << 10
 STEP_UPDATES = 512
 # Seconds without a byte from the peer after which the link is closed.
 SILENCE_S = 10.0
+# Seconds without a byte after which a peer that sends BEATs is suspected. The link stays up.
+QUIET_S = 2.0
+BEAT_FRAME = codec.encode(Beat())
 # Seconds that the handshake may take, from the start of the connection.
 HELLO_S = 5.0
 # Seconds without sending anything after which the dialler sends a PING.
 PING_IDLE_S = 3.0
 # The same for the other end. It is longer, so that the PINGs of both seldom cross.
 LISTENER_PING_IDLE_S = 4.0
+# Seconds between the dialler's PINGs on an idle link with BEATs. They compare the clocks.
+BEATING_PING_S = 15.0
+# If the time in a PING differs by this much from the expected one, the skew is measured again.
+SKEW_CHANGE_MS = 400
 # Different hashes in a row after which the sessions restart.
 HASH_MISMATCHES_MAX = 2
 # Codes that end a link without a fault. They are sent in a BYE, all others in an ERROR.
@@ -109,13 +118,14 @@ class Heartbeat:
         # the exact value.
         self.skew_ms = 0
         self.measured_s: float | None = None  # when `skew_ms` was measured
-        self.sent_s = now.mono_s  # when this end last sent anything
+        self.sent_s = now.mono_s  # when this end last sent anything but a BEAT
         self.pinged_s = -inf  # when the last PING was sent
         self._awaits_pong = False  # the last PING is not answered yet
         self.has_crossed = False  # a PING of the peer arrived before that answer
         self.flow_control: FlowControl | None = None  # None: the peer does not support it
         # Whether our PINGs exchange rates, or the peer's. If both did, exchanges would cross.
         self.leads = False
+        self.has_beats = False  # both ends send a BEAT every second
         self._reported: dict[str, FlowReport] = {}  # the rates in our last PING
 
     def due_s(self) -> float | None:
@@ -124,7 +134,15 @@ class Heartbeat:
             return None
         has_flows = self.flow_control is not None and self.flow_control.active
         idle_s = PING_IDLE_S if self.leads else LISTENER_PING_IDLE_S
-        return min(self.sent_s + idle_s, self.pinged_s + ROUND_S if has_flows else inf)
+        due_s = self.sent_s + idle_s
+        if self.has_beats:
+            due_s = max(due_s, self.pinged_s + BEATING_PING_S) if self.leads else inf
+        return min(due_s, self.pinged_s + ROUND_S if has_flows else inf)
+
+    def has_clock_moved(self, ping: Ping, now: Instant) -> bool:
+        """Return whether the peer's wall clock in a PING contradicts `skew_ms`."""
+        change_ms = abs(ping.wall_ms - now.wall_ms - self.skew_ms)
+        return change_ms >= SKEW_CHANGE_MS + (self.rtt_s or 0.0) * 1000
 
     def ping(self, now: Instant, clocks: bytes) -> Ping:
         """Return the next PING, with a hash over all clocks."""
@@ -216,6 +234,9 @@ class Link(LinkState):
         self._pending_hello: Hello | None = None
         self.began = now
         self.heartbeat = Heartbeat(now)
+        self._is_beat_due = False
+        # The names of the models whose updates have arrived on this link.
+        self._received_models: set[str] = set()
         self._hash_mismatches = 0  # PINGs in a row with another hash than ours
         self._frames = Frames()
         # The messages for which the last `receive` had no time. Only a link that is up has any.
@@ -288,6 +309,10 @@ class Link(LinkState):
             self.bytes_out += len(data)
             if now.mono_s + STALL_S < self.armed_s:
                 self.rearm()
+        elif self._is_beat_due and self.ended is None:
+            data = BEAT_FRAME
+            self.bytes_out += len(data)
+        self._is_beat_due = False
         return data
 
     def next_timer(self, now: Instant) -> float:
@@ -315,6 +340,25 @@ class Link(LinkState):
         if due_s is not None and (now.mono_s >= due_s or self.exchange.is_paused(now)):
             self._ping(now)
 
+    def beat(self) -> None:
+        """Send a BEAT if the peer knows them, unless other data is waiting.
+
+        A node that lists BEATS calls this once a second. All its links then send at the same
+        moment, and none needs a timer for it.
+        """
+        if self.heartbeat.has_beats:
+            self._is_beat_due = True
+            self.wake()
+
+    @property
+    def quiet_s(self) -> float:
+        """When the link is quiet unless more data arrives (monotonic). Never, without BEATs."""
+        return self.received_at.mono_s + QUIET_S if self.heartbeat.has_beats else inf
+
+    def is_quiet(self, at_s: float) -> bool:
+        """Return whether the peer's heartbeat was overdue at that time, and has been since."""
+        return at_s >= self.quiet_s
+
     def ask_time(self, now: Instant) -> None:
         """Send a PING now, even on a busy link, to measure the peer's wall clock again."""
         if self.up and self.ended is None and self.heartbeat.due_s() is not None:
@@ -335,6 +379,16 @@ class Link(LinkState):
         A peer that does not know Code.FULL receives Code.LEAVING instead.
         """
         self.close(Code.FULL if self.supports(FULL) else Code.LEAVING, message)
+
+    @property
+    def is_stuck(self) -> bool:
+        """True if one end lacks updates of a model, and has received none of them on this link."""
+        return any(
+            (session.lag and session.sends and not session.flight.arrived)
+            or (self.receives and not session.complete and name not in self._received_models)
+            for name, session in self.exchange.sessions.items()
+            if not (session.refused or self.is_program)
+        )
 
     def bounds(self) -> dict[str, tuple[int, int]]:
         """Return the current and the maximum size of everything that an open link holds (I7)."""
@@ -364,13 +418,15 @@ class Link(LinkState):
         They are merged into a message that waits with answers to the same query, so a few messages
         are enough for any number of nodes. If they are dropped, the asker asks again.
         """
-        for waiting in self._outbox:
+        for index, waiting in enumerate(self._outbox):
             if (
                 isinstance(waiting, Response)
                 and (waiting.asker, waiting.number) == (response.asker, response.number)
                 and _response_bytes(waiting) + _response_bytes(response) <= RESPONSE_BYTES_MAX
             ):
                 waiting.answers.update(response.answers)
+                vouched = tuple(dict.fromkeys(waiting.vouched + response.vouched))
+                self._outbox[index] = waiting._replace(vouched=vouched[: codec.MISSING_MAX])
                 return
         self.send(response._replace(answers={**response.answers}))
 
@@ -389,6 +445,10 @@ class Link(LinkState):
         match message:
             case Delta():
                 self.exchange.receive_delta(message, now)
+                if message.runs and message.model in self.exchange.sessions:
+                    self._received_models.add(message.model)
+            case Beat():
+                pass
             case Reset():
                 self.exchange.receive_reset(message, now)
             case Ask() | Tell() | Query() | Response():
@@ -502,13 +562,15 @@ class Link(LinkState):
 
     def _establish(self, now: Instant) -> None:
         """Bring the link up, and start to share models. Raises Refusal if another link stays."""
-        if self._known_as != self.host.hello(now).node_id:
+        ours = self.host.hello(now)
+        if self._known_as != ours.node_id:
             # When a node changes its id, it restarts the links that are up. This one would go on
             # under the old id.
             raise Refusal(Code.AFRESH, "this node changed its id after its HELLO")
         self.host.establish(self, now)
         self.up = True
         self.heartbeat.leads = bool(self.dialled)
+        self.heartbeat.has_beats = self.supports(BEATS) and BEATS in ours.features
         if self.supports(RATES):
             self.heartbeat.flow_control = self.host.flow_control
         self.exchange.begin(self.host.models_to_share(), lazy=self.trial)
@@ -539,6 +601,8 @@ class Link(LinkState):
         # Only the latest PING needs an answer.
         self._outbox = [message for message in self._outbox if not isinstance(message, Pong)]
         self._post(self.heartbeat.answer(ping, now))
+        if self.heartbeat.has_beats and self.heartbeat.has_clock_moved(ping, now):
+            self.ask_time(now)
         ours = self._hash_if_idle(now) if ping.clocks else b""
         self._hash_mismatches = self._hash_mismatches + 1 if ours and ours != ping.clocks else 0
         if self._hash_mismatches >= HASH_MISMATCHES_MAX:

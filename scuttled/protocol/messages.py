@@ -7,7 +7,7 @@
        <------- CLOCK default, CLOCK packages
        <--- DELTA (updates the clock lacked; at the end, with a COMMIT)
        HAVE ------------------------------->      what is saved; "send no more of this"
-       ... DELTA and HAVE for ever; PING and PONG while the link is idle
+       ... DELTA and HAVE for ever; BEAT, PING and PONG while the link is idle
 
 RESET replaces DELTA if the other end's clock lies below our floor.
 
@@ -35,6 +35,7 @@ NEEDED = "needed"  # the sender received Code.FULL here before, and finds no oth
 LAZY = "lazy"  # knows PACE
 JOINS = "joins"  # joins a RESET with its own state instead of replacing that, and knows FOLD
 TOTALS = "totals"  # knows the requests of node/self_check
+BEATS = "beats"  # knows BEAT, and sends something every second to a peer that knows it, too
 
 
 class Code(IntEnum):
@@ -254,6 +255,10 @@ class Pong(NamedTuple):
     flows: dict[str, FlowReport] = NO_FLOWS  # as they were before those in the PING were applied
 
 
+class Beat(NamedTuple):
+    """Shows that the sender is alive, without an answer. Only for peers with the feature BEATS."""
+
+
 class Bye(NamedTuple):
     """Ends the link on purpose. It does not mean that the node failed."""
 
@@ -308,6 +313,8 @@ class Query(NamedTuple):
     wait_ms: int  # for how long an answer is useful
     cut: dict[str, Times]  # by model
     digests: dict[str, bytes]
+    # Members that have not answered "who is there?" yet. Their neighbours answer for them.
+    missing: tuple[NodeId, ...] = ()
 
 
 class Reply(NamedTuple):
@@ -323,6 +330,7 @@ class Response(NamedTuple):
     asker: bytes
     number: int
     answers: dict[NodeId, Reply]
+    vouched: tuple[NodeId, ...] = ()  # those of `Query.missing` that a neighbour has just heard
 
 
 Message = (
@@ -337,6 +345,7 @@ Message = (
     | PaceMessage
     | Ping
     | Pong
+    | Beat
     | Ask
     | Tell
     | Query

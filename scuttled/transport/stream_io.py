@@ -38,12 +38,12 @@ class StreamReader:
         transport = stream if self._tls is None else self._tls.stream
         self._socket = transport.socket if isinstance(transport, trio.SocketStream) else None
 
-    async def receive(self) -> bytes:
+    async def receive(self, *, is_idle: bool = False) -> bytes:
         """Return the next bytes, or none at the end.
 
         This does the same as trio's `receive_some`, but waits before it reads from the socket. trio
-        reads first, mostly in vain, through several layers. Raises OSError, ClosedResourceError,
-        BrokenResourceError.
+        reads first, mostly in vain, through several layers. With `is_idle`, no data is expected
+        soon. Raises OSError, ClosedResourceError, BrokenResourceError.
         """
         if self._socket is None:
             return bytes(await self._stream.receive_some())
@@ -51,7 +51,7 @@ class StreamReader:
             if self._tls is not None and (data := self._tls.decrypt()) is not None:
                 return data
             fd = self._socket.fileno()
-            if not short_waits.is_readable(fd):
+            if is_idle or not short_waits.is_readable(fd):
                 await trio.lowlevel.wait_readable(fd)
             try:
                 data = os.read(fd, RECEIVE_BYTES)

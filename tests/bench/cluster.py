@@ -15,6 +15,9 @@ from statistics import fmean
 from typing import NamedTuple
 
 from common import LONG_S, cpu_s, fleet, memory_bytes, show, wait
+from support.waiting import until
+
+from scuttled.membership.failure_detector import DOUBT_S
 
 SETTLE_S = 45  # for links to be found, and to find out which of them bring news
 IDLE_S = 30
@@ -75,8 +78,22 @@ def measure(size):
             "memory, MB": fmean(memory_bytes(node.pid) for node in nodes) / 1e6,
         }
         if size > 5:
-            figures |= kill(nodes)
+            figures |= freeze(nodes) | kill(nodes)
         return {name: f"{figure:,.4g}" for name, figure in figures.items()}
+
+
+def freeze(nodes):
+    """Stop the process of one node, and time until all others report it."""
+    *others, frozen = nodes
+    frozen.pause()
+    began = time.monotonic()
+    for node in others:
+        until(lambda node=node: node.ask("status")["members_silent"], "a verdict", LONG_S, 0.05)
+    known_s = time.monotonic() - began
+    frozen.resume()
+    wait("its return", lambda: not any(node.ask("status")["members_silent"] for node in nodes))
+    time.sleep(DOUBT_S)
+    return {"one freezes: known, s": known_s}
 
 
 def kill(nodes):

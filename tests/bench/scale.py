@@ -22,7 +22,7 @@ SETTLING = 30  # writes, by which it is found out which links bring news
 IDLE_S = 60.0  # as long as it takes until each node has looked for parted halves once
 WRITES = 10
 REMOVED_CLOSING_S = 120.0
-REST_S = 60.0  # in which a node that came back is not taken for down again
+REST_S = 15.0  # until the verdicts of nodes that came back are no longer doubted
 JOINING = 100
 KILLED = 0.3
 

@@ -45,6 +45,7 @@ from scuttled.protocol.messages import (
     PROBE,
     TRIAL,
     Ask,
+    Beat,
     Bye,
     ClockMessage,
     Code,
@@ -346,8 +347,10 @@ def out_of_step():
     session = talk.line.links[0].exchange.sessions["default"]
     session.next_delta(1 << 16, talk.now)
     talk.tell("n1 writes a key, and the frame is lost by some fault.")
-    for second in range(4, 16, 4):
-        talk.at(float(second), "Four seconds later.")
+    for second in range(8, 48, 8):
+        for link in talk.line.links:
+            link.beat()
+        talk.at(float(second), "Eight seconds later. The BEATs in between are left out.")
     return talk
 
 
@@ -515,6 +518,8 @@ def _shown(message):
             return f"PING{', a hash over all clocks' if clocks else ''}{_flows(flows)}"
         case Pong(_, _, flows):
             return f"PONG{_flows(flows)}"
+        case Beat():
+            return "BEAT"
         case Ask(number, model, _, buckets):
             return f"ASK {number} {model}: {_buckets(buckets)}"
         case Tell(number, model, _, buckets, sums, rows):

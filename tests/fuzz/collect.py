@@ -27,7 +27,16 @@ from support.waiting import until
 
 from scuttled.protocol import codec
 from scuttled.protocol.link import Link
-from scuttled.protocol.messages import FoldMessage, Join, PaceMessage, Proof, Query, Reply, Response
+from scuttled.protocol.messages import (
+    Beat,
+    FoldMessage,
+    Join,
+    PaceMessage,
+    Proof,
+    Query,
+    Reply,
+    Response,
+)
 from scuttled.replica.folds import pack_times
 from scuttled.replica.update import NodeId, Source
 
@@ -153,6 +162,13 @@ def made_up():
     keep("link", "asking-dialler", plain + b"".join(map(codec.encode, asked)))
     folded = codec.encode(FoldMessage("default", [pack_times(times)]))
     keep("link", "folding-dialler", plain + folded)
+    missing = (NodeId(b"a" * 8),)
+    calling = [
+        Beat(),
+        Query(b"asker123", 1, 1000, {}, {}, missing),
+        Response(b"asker123", 1, {}, missing),
+    ]
+    keep("link", "beating-dialler", plain + b"".join(map(codec.encode, calling)))
     crowded = [PaceMessage(eager=False), PaceMessage(eager=True)]
     frames = b"".join(map(codec.encode, crowded))
     keep("link", "crowded-dialler", plain[:hello_bytes] + frames + plain[hello_bytes:])

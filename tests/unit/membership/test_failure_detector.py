@@ -2,7 +2,7 @@
 
 from support.scenes import WALL, NodeNetwork, a_node, mark_down, node_id
 
-from scuttled.membership.failure_detector import GRACE_MS, SILENT_S
+from scuttled.membership.failure_detector import SILENT_S
 from scuttled.membership.membership import Verdict
 from scuttled.protocol.messages import Code
 
@@ -93,10 +93,10 @@ def test_a_node_that_answers_is_not_down_after_it_lost_a_link():
     assert cluster.down(1) == [2]
     cluster.run(3)
     assert [cluster.down(number) for number in range(4)] == [[]] * 4
-    assert cluster.nodes[0].members.verdicts[node_id(2)].since_ms == 0, "it is left alone now"
+    assert cluster.nodes[0].members.verdicts[node_id(2)].since_ms == 0, "the row shows its return"
 
 
-def test_a_slow_node_is_marked_down_once_a_minute_at_most():
+def test_a_node_that_came_back_is_marked_down_as_soon_as_any_other():
     cluster = Cluster(3, (0, 1), (1, 2), (0, 2))
     ahead = Verdict(0, WALL + 10**11)  # of a clock that was wrong: it blocks no later one
     cluster.nodes[0].members.publish_verdicts({node_id(2): ahead}, WALL)
@@ -107,9 +107,7 @@ def test_a_slow_node_is_marked_down_once_a_minute_at_most():
     cluster.link(2, 0)
     cluster.run(2)
     cluster.kill(2)
-    cluster.run(GRACE_MS / 1000 / 2)
-    assert cluster.down(0) == [], "it is left alone for a minute"
-    cluster.run(GRACE_MS / 1000)
+    cluster.run(6)
     assert cluster.down(0) == [2]
 
 

@@ -9,6 +9,7 @@ from scuttled.protocol import codec
 from scuttled.protocol.codec import Frames
 from scuttled.protocol.messages import (
     Ask,
+    Beat,
     Bottleneck,
     Bye,
     ClockMessage,
@@ -56,6 +57,9 @@ MESSAGES = [
     Ping(1, 2, b""),
     Ping(1, 2, ID, FLOWS),
     Pong(1, 2, FLOWS),
+    Beat(),
+    Query(ID, 1, 2, {}, {}, (ID,)),
+    Response(ID, 1, {}, (ID,)),
     Bye(9, "words"),
     ErrorMessage(9, "words", "m"),
     Query(ID, 1, 2, {"m": {S: 1}}, {"m": b"\xff" * 8}),

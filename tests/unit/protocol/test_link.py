@@ -28,6 +28,7 @@ from scuttled.models.registry import MODELS
 from scuttled.protocol import codec, exchange, link, progress, session
 from scuttled.protocol.messages import (
     Ask,
+    Beat,
     Bye,
     ClockMessage,
     Code,
@@ -45,6 +46,13 @@ def a_second_later(*nodes):
     """Return linked nodes that have acknowledged everything."""
     line = linked(*nodes)
     line.pass_time(0.0, 1.0)
+    return line
+
+
+def without_beats(line):
+    """Return the line as it is with a program, or with a daemon of an earlier release."""
+    for end in line.links:
+        end.heartbeat.has_beats = False
     return line
 
 
@@ -254,7 +262,7 @@ def test_two_large_models_take_turns():
 
 def test_a_link_to_a_peer_that_reads_no_answers_is_closed_without_an_exception():
     """An exception from `tick` or `draw` would end the daemon."""
-    line = linked()
+    line = without_beats(linked())
     receive(line, 1, *[Ask(number, "default", 0, []) for number in range(100)])
     while line.nodes[1].verifier.step():
         pass
@@ -265,7 +273,7 @@ def test_a_link_to_a_peer_that_reads_no_answers_is_closed_without_an_exception()
 
 def test_only_the_latest_ping_is_answered_and_the_outbox_is_bounded():
     line = linked()
-    receive(line, 1, *[Ping(number, 1, b"") for number in range(3 * link.OUTBOX_MAX)])
+    receive(line, 1, *[Ping(number, WALL, b"") for number in range(3 * link.OUTBOX_MAX)])
     (pong,) = sent(line, 1)
     assert pong.sent_ms == 3 * link.OUTBOX_MAX - 1
     assert sent(line, 1) == []
@@ -327,7 +335,7 @@ def test_the_parts_of_a_delta_have_its_updates_in_order(sizes):
 
 def test_a_ping_on_an_idle_link_measures_the_round_trip():
     """A sender waits longer for acknowledgements on a slow link."""
-    line = a_second_later()
+    line = without_beats(a_second_later())
     line.links[0].tick(at(6.0))
     (ping,) = sent(line, 0, at(6.0))
     assert isinstance(ping, Ping)
@@ -340,7 +348,7 @@ def test_a_ping_on_an_idle_link_measures_the_round_trip():
 
 
 def test_a_link_does_not_fall_silent_after_two_pings_have_crossed():
-    line = a_second_later()
+    line = without_beats(a_second_later())
     for end in line.links:
         end.tick(at(6.0))
     pings = [sent(line, end, at(6.0)) for end in (0, 1)]
@@ -354,6 +362,41 @@ def test_a_link_does_not_fall_silent_after_two_pings_have_crossed():
         receive(line, end, *pongs[1 - end], now=at(6.2))
     assert rung
     assert line.links[rung[0]].next_timer(at(6.2)) < 6.1 + link.SILENCE_S
+
+
+def test_a_link_sends_beats_while_its_ping_is_unanswered_and_is_quiet_without_them():
+    line = a_second_later()
+    one, two = line.links
+    one.ask_time(at(1))
+    sent(line, 0, at(1))
+    one.beat()
+    assert sent(line, 0, at(2)) == [Beat()]
+    assert sent(line, 0, at(2)) == []
+    receive(line, 1, Beat(), now=at(2))
+    assert sent(line, 1, at(2)) == []
+    assert not two.is_quiet(3.9)
+    assert two.is_quiet(4)
+    two.tick(at(11.9))
+    assert two.ended is None
+
+
+@pytest.mark.parametrize("end", [0, 1])
+def test_a_link_has_no_beats_and_is_never_quiet_unless_both_ends_list_them(end):
+    nodes = a_node(1), a_node(2)
+    hello = nodes[end].hello
+    nodes[end].hello = lambda now: hello(now)._replace(features=())
+    line = a_second_later(*nodes)
+    for number, each in enumerate(line.links):
+        each.beat()
+        assert sent(line, number, at(2)) == []
+        assert not each.is_quiet(9)
+
+
+@pytest.mark.parametrize(("step_ms", "answer"), [(0, [Pong]), (500, [Pong, Ping])])
+def test_a_ping_that_shows_a_step_of_the_clock_has_the_skew_measured_again(step_ms, answer):
+    line = a_second_later()
+    receive(line, 1, Ping(1, at(2).wall_ms + step_ms, b""), now=at(2))
+    assert [type(message) for message in sent(line, 1, at(2))] == answer
 
 
 def test_a_changed_limit_of_the_skew_applies_to_links_that_are_up():
