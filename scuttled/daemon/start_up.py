@@ -224,7 +224,7 @@ class Parts:
         if state.flusher is not None:
             self.tasks += [state.flusher.keep_writing_journal, state.flusher.keep_writing_database]
         self.tasks += [gossip.dialer.run, gossip.prober.keep_probing]
-        self.tasks.append(gossip.neighbours.keep_choosing)
+        self.tasks += [gossip.neighbours.keep_choosing, gossip.keep_beating]
         if state.credentials is not None:
             self.tasks.append(gossip.dialer.keep_encrypting)
 

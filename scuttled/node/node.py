@@ -37,6 +37,7 @@ from scuttled.protocol.handshake import Refusal, replacement_reason, replaces_li
 from scuttled.protocol.host import Gate, Host
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import (
+    BEATS,
     FOLDED,
     FULL,
     JOINS,
@@ -592,7 +593,7 @@ class Node(Host[Link]):
         settings = self.settings
         node_id = self.author.node_id
         tls = (TLS,) if self.trust else ()
-        features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, JOINS, TOTALS, *tls)
+        features = (RATES, PROBES, QUERIES, FULL, LAZY, FOLDED, JOINS, TOTALS, BEATS, *tls)
         return Hello(
             *PROTOCOL, settings.cluster, node_id, settings.incarnation, settings.name,
             self.addresses.best, __version__, now.wall_ms, features, settings.began_ms,
