@@ -172,6 +172,7 @@ class Diagnosis:
             yield from self._target_problems(target, now)
         for link in node.links.values():
             yield from _link_problems(link, now)
+        yield from self.gossip.broken_links.problems(now)
         yield from node.self_check.problems()
         count = headcount(node, now.wall_ms)
         if count.silent:
