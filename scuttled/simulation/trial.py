@@ -15,6 +15,10 @@ invariants are checked against a history of everything that was ever written:
     I7  buffers stay within their limits
     I8  no daemon ends, or logs a bug
 
+Verdicts of the failure detector are compared with what is true. While no fault makes a machine
+unreachable, none is marked as down. In the end, the core has marked the dead machines, and none of
+its own.
+
 The seed decides everything. `run_many` runs many seeds on several cores.
 """
 
@@ -37,7 +41,7 @@ from typing import Any
 import trio
 
 from scuttled.gossip.targets import FULL
-from scuttled.membership.membership import MEMBERS
+from scuttled.membership.membership import DOWN, MEMBERS
 from scuttled.node.node import Node
 from scuttled.replica.change import slot_of
 from scuttled.replica.fingerprint import fingerprint
@@ -82,11 +86,13 @@ TREE_SHARE = 0.2
 # Number of links that a machine wants in the other runs, chosen by the seed. Links to random
 # members count, too.
 LINKS = (2, 3)
+LOSS = 0.05  # share of the packets, with the fault `loss`
 # Seconds between checks of limits and of convergence.
 POLL_S = 0.5
 EQUAL_CHECK = "nodes with equal clocks have equal contents"
 EXPIRED_CHECK = "expired keys do not reappear"
 BOUNDS_CHECK = "buffers and logs are bounded (I7)"
+VERDICTS_CHECK = "no reachable machine is marked as down"
 MEMBERS_CHECK = "only admitted machines are members"
 
 
@@ -184,6 +190,9 @@ class Trial:
         if self.faults.delay:
             world.network.delay_s = 0.2
             world.counts["delay"] += 1
+        if self.faults.loss:
+            world.network.loss = LOSS
+            world.counts["loss"] += 1
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for number in range(self.count):
@@ -204,6 +213,8 @@ class Trial:
                     writer.stop.set()
                 await trio.sleep(SETTLE_S)
                 self.world.check("no echo: each link carries an update once", self.check_echo)
+            if self.faults.spares_members:
+                world.check(VERDICTS_CHECK, self.check_no_verdict)
             core = await self._choose_core(nemesis)
             await self._converge(core)
             self.outcome.virtual_s = trio.current_time()
@@ -368,7 +379,20 @@ class Trial:
             or self._differences(core)
             or self._unlinked(core)
             or (self.admission.differences(core) if self.admission is not None else [])
+            or self._wrong_verdicts(core)
         )
+
+    def _wrong_verdicts(self, core: Sequence[Machine]) -> list[str]:
+        """Describe the members that are dead and not marked as down, or in the core and marked."""
+        alive = {machine.node.author.node_id for machine in core}
+        running = {machine.node.author.node_id for machine in self.machines if machine.is_up}
+        return [
+            f"{machine} takes {member.name} for {'down' if is_down else 'alive'}"
+            for machine in core
+            for node_id, member in machine.node.members.known.items()
+            for is_down in [machine.node.members.is_down(node_id)]
+            if (node_id in alive if is_down else node_id not in running)
+        ]
 
     def _differences(self, core: Sequence[Machine]) -> list[str]:
         """Describe the models in which a machine of the core differs from the first one."""
@@ -448,6 +472,12 @@ class Trial:
                     del expired[slot]
                 elif model.live(slot.slot, model.now_ms()) and now_s > expired_s + TTL_MAX_S:
                     raise Violation(f"{machine} shows {slot} of {name} again after it expired")
+
+    def check_no_verdict(self) -> None:
+        """Check that no member was ever marked as down. Any verdict leaves its row behind."""
+        for machine in self.machines:
+            if machine.is_up and machine.node.members.model.lookup(DOWN.encode()) is not None:
+                raise Violation(f"{machine} has a verdict, although all machines were reachable")
 
     def check_echo(self) -> None:
         """Check that each update crossed each link only once.

@@ -64,6 +64,7 @@ class Faults:
     keys: bool = _fault("machines join by invitations, and are expelled")
     boots: bool = _fault("a daemon is killed again and again, soon after each start")
     back: bool = _fault("wall clocks are seconds ahead, and set back over the expiry of keys")
+    loss: bool = _fault("5 % of all packets are lost, and sent again after 0.2 s, 0.4 s, ...")
 
     @classmethod
     def named(cls, names: Iterable[str]) -> "Faults":
@@ -105,6 +106,11 @@ class Faults:
         return not any(getattr(self, name) for name in set(DESCRIPTIONS) - CALM)
 
     @property
+    def spares_members(self) -> bool:
+        """True if no fault makes a machine unreachable."""
+        return set(self.names) <= CALM | {"loss", "disk", "drift", "jump", "garbage", "clash"}
+
+    @property
     def names(self) -> list[str]:
         return [name for name in DESCRIPTIONS if getattr(self, name)]
 
@@ -113,7 +119,7 @@ DESCRIPTIONS = {fault.name: str(fault.metadata["description"]) for fault in fiel
 ALL = Faults(**dict.fromkeys(DESCRIPTIONS, True))
 # Faults that were added later. They are drawn separately, so that older seeds still draw the same.
 LATE = ("years", "keys")
-NEWEST = ("boots", "back")
+NEWEST = ("boots", "back", "loss")
 CALM = {"delay", "deletes", "expiries", "models"}
 
 

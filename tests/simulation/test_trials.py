@@ -14,6 +14,8 @@ from scuttled.gossip import gossip
 from scuttled.gossip.dialer import Dialer
 from scuttled.gossip.targets import Peer, Targets
 from scuttled.membership.cleanup import Cleanup
+from scuttled.membership.failure_detector import FailureDetector
+from scuttled.membership.queries import Queries
 from scuttled.node.clock_repair import _ModelRepair
 from scuttled.node.node import Node
 from scuttled.node.timekeeping import Timekeeping
@@ -330,6 +332,12 @@ BREAKS = {
     "a key that has expired is shown again": (
         *(9, Faults.named(["back"])),
         (slots.Slots, "is_shown", lambda self, slot, ms: slot.shown(ms)),
+    ),
+    "a death is not noticed": (0, None, (FailureDetector, "_update_verdicts", _returns(None))),
+    "a live machine does not answer": (
+        *(0, Faults.named(["loss"])),
+        (Queries, "receive", _returns(None)),
+        (link.Link, "is_quiet", _returns(True)),
     ),
     "an echo": (18, Faults.named(["deletes", "models"]), (Session, "_skip", _returns(None))),
     "an expelled node's update is accepted": (
