@@ -230,13 +230,14 @@ def state_of(node: Node, member: Member, wall_ms: int) -> str:
     silent     down for another reason
     forgotten  down for a long time
     """
-    if member.node_id in node.links:
+    is_silent = node.failure_detector.is_silent(member.node_id)
+    if member.node_id in node.links and not is_silent:
         return "up"
     if not node.members.counts(member, wall_ms):
         return "forgotten"
     if member.node_id in node.members.stopped:
         return "stopped"
-    if not node.failure_detector.is_silent(member.node_id, wall_ms):
+    if not is_silent:
         return "seen"
     return "away" if node.members.sleeps(member, wall_ms) else "silent"
 

@@ -157,7 +157,7 @@ class FailureDetector:
 
     # --- what is known of a node ---
 
-    def is_silent(self, node_id: NodeId, wall_ms: int) -> bool:
+    def is_silent(self, node_id: NodeId) -> bool:
         """Return whether a node is down, and has no link that works."""
         has_link = node_id in self._links and node_id not in self._suspects
         return self._members.is_down(node_id) and not has_link
