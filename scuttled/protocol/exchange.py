@@ -292,6 +292,7 @@ class Exchange:
             if self.link.up and model.name not in self.stopped and self.pause is None:
                 self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
             return
+        self._check_folds(session)
         if session.joins != model.joins:
             self.restart(model)
         self._schedule_updates(session)
@@ -363,14 +364,17 @@ class Exchange:
     def receive_folds(self, message: FoldMessage) -> None:
         """Add the peer's folds to a model, which may open its session."""
         if not self._keeps(message) and (session := self.sessions.get(message.model)) is not None:
-            was_complete = session.has_their_folds
             try:
                 session.receive_folds(message)
             finally:
                 self.host.folds_learned(session.model)
             session.moved_s = self.link.received_at.mono_s
-            if not was_complete:
-                self._follow_peer_clock(session)
+            self._check_folds(session)
+
+    def _check_folds(self, session: Session) -> None:
+        """Open a session that has waited for folds. They may have come over another link."""
+        if session.take_awaited_folds():
+            self._follow_peer_clock(session)
 
     def _follow_peer_clock(self, session: Session) -> None:
         """Do what follows from the peer's CLOCK, as far as its folds are known."""
@@ -415,6 +419,7 @@ class Exchange:
             if delta.model in self.stopped:
                 return
             raise RemoteProtocolError(f"DELTA for model '{delta.model}', which has no session")
+        self._check_folds(session)
         if session.rejoining or not self.link.receives:
             # The peer sent this before it knew that a RESET is due.
             return
@@ -443,6 +448,7 @@ class Exchange:
     def receive_reset(self, message: Reset, now: Instant) -> None:
         """Gather a part of the peer's state. Hand the state to the node once it is complete."""
         if not self._keeps(message) and (session := self.sessions.get(message.model)) is not None:
+            self._check_folds(session)
             snapshot = session.receive_reset(message, now)
             self._note_received(session, message, now)
             if snapshot is not None:

@@ -142,6 +142,7 @@ class Session:
         # until it arrives, and while we wait for such an answer.
         self.our_clock: ClockMessage | None = None
         self.their_clock: ClockMessage | None = None
+        self._awaits_folds = False  # the peer's CLOCK named folds that the model lacked
 
         # --- Sending half. Invariant: acked <= cursor <= end of the log.
 
@@ -260,6 +261,7 @@ class Session:
         if message.again and not (is_answer and ours is not None and ours.whole == message.whole):
             self.our_clock = None
         self.their_clock = message
+        self._awaits_folds = not self.has_their_folds
         self._their_round = message.round
         self._is_repair = message.whole
         folds = self.model.folds
@@ -282,8 +284,17 @@ class Session:
             self._their_folds.add(self.model.learn(packed).name)
         self.theirs.refresh()
         self.confirmed.refresh()
+
+    def take_awaited_folds(self) -> bool:
+        """Go on if the folds of the peer's CLOCK have come, over any link. Returns True if so."""
+        if not (self._awaits_folds and self.has_their_folds):
+            return False
+        self._awaits_folds = False
+        self.theirs.refresh()
+        self.confirmed.refresh()
         if self.state is State.WAITING:
             self._derive_state()
+        return True
 
     @property
     def has_their_folds(self) -> bool:

@@ -33,6 +33,7 @@ from scuttled import save as save_file
 from scuttled.errors import RemoteProtocolError, TooManySources
 from scuttled.models.events import Listener, read_cursor
 from scuttled.protocol import codec
+from scuttled.protocol.codec import encode
 from scuttled.protocol.messages import ClockMessage, Delta, FoldMessage
 from scuttled.protocol.session import Session
 from scuttled.replica import arrival_log, sources
@@ -161,6 +162,24 @@ def test_a_peer_that_missed_a_fold_receives_only_that_list_and_sends_no_update_a
     assert [m.lists for m in messages if isinstance(m, FoldMessage)] == [[fold.packed]]
     assert not any(m.runs for m in messages if isinstance(m, Delta) and m.model == "default")
     assert default(two).clock == default(one).clock
+
+
+def test_a_session_opens_although_the_folds_came_over_another_link():
+    one, two = with_lives(a_node(1)), a_node(2)
+    write(two, "new")
+    line = Line(two, one)
+    line.pass_on(0, 1, 0)
+    line.draw(1)
+    sent = [
+        message for message in decoded(line.in_flight[1]) if not isinstance(message, FoldMessage)
+    ]
+    line.in_flight[1] = b"".join(map(encode, sent))
+    line.deliver(1)
+    for fold in default(one).folds.known:
+        default(two).learn(fold.packed)
+    two.folds_learned(default(two))
+    line.settle()
+    assert "new" in values(default(one))
 
 
 def test_an_earlier_release_gets_clocks_in_full_or_a_refusal(monkeypatch):
