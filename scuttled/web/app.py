@@ -309,7 +309,7 @@ def _events(rows: Iterable[list[object]]) -> bytes:
 # --- the page, and what it shows ---
 
 # Loaded at import, so that a daemon serves the page of its own version after an upgrade.
-_PACKAGE = Path(__file__).parents[1]
+_PACKAGE = Path(__file__).resolve().parents[1]
 FILES = {path.name: path.read_bytes() for path in (_PACKAGE / "web" / "assets").iterdir()}
 ASSETS = [f"/assets/{name}" for name in FILES]
 # A wheel has these in the package, a checkout beside it.
