@@ -31,6 +31,12 @@ PATIENCE_S = 3.0
 RETRY_S = 0.1
 
 
+def _steady_s() -> float:
+    """Return the monotonic time, plus the time for which the machine has slept."""
+    slept_s = time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic() + round(slept_s, 2)
+
+
 class StartTime:
     """The start of one follower. `path` is the file that keeps it, if any."""
 
@@ -38,7 +44,8 @@ class StartTime:
         self._path = path
         self._ask_status = ask_status
         self._since_ms: int | None = None  # by the daemon's clock; None: nothing is skipped
-        self._created_s = time.monotonic()
+        self._created_s = _steady_s()
+        self._created_ms: int | None = None  # by the daemon's clock; None unless it began here
         self._idle_s = math.inf  # since when the stream is silent
         self.connected()
 
@@ -55,6 +62,7 @@ class StartTime:
         self.forget()
         if "caught_up" in status:  # an earlier release does not tell
             now_ms = self._note(status)
+            self._created_ms = now_ms - self._running_ms() if since_ms is None else None
             if not self._is_in_touch:
                 self._save(now_ms if since_ms is None else since_ms)
 
@@ -109,10 +117,16 @@ class StartTime:
 
     def _refresh(self) -> None:
         assert self._since_ms is not None
-        running_ms = int(1000 * (time.monotonic() - self._created_s))
-        created_ms = self._note(self._ask_status()) - running_ms
+        created_ms = self._note(self._ask_status()) - self._running_ms()
         if created_ms < self._since_ms - 1000 * STATUS_S:  # the daemon's clock was set back
             self._save(created_ms)
+        elif self._created_ms is not None and created_ms > self._created_ms + 1000 * STATUS_S:
+            self._save(self._since_ms + created_ms - self._created_ms)  # it was set forward
+        if self._created_ms is not None:
+            self._created_ms = created_ms
+
+    def _running_ms(self) -> int:
+        return int(1000 * (_steady_s() - self._created_s))
 
     def _note(self, status: Fields) -> int:
         """Take over what the daemon reports. Returns the time on its clock."""
@@ -123,5 +137,6 @@ class StartTime:
         self._node = status["node"]
         self._asked_s = time.monotonic()
         has_all = status.get("caught_up", True) and not status["storage"]["unsaved"]
-        self._is_in_touch = bool(has_all and linked and status["uptime_s"] >= YOUNG_S)
+        has_cluster = linked and status["members"] > 1  # a link may be that of a program
+        self._is_in_touch = bool(has_all and has_cluster and status["uptime_s"] >= YOUNG_S)
         return int(own["seen_ms"])

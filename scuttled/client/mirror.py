@@ -16,9 +16,9 @@ The feed asks for the daemon's status regularly. The answer decides what it make
 
     the daemon                                  the mirror
     has caught up                               loads all keys, and follows them
-    has not, for less than PATIENCE_S           stays as it is
-    still has not, and the mirror is new        loads all keys, and follows them
-    still has not, after a restart              keeps its keys, and adds only later writes
+    has not, and the mirror is new              waits for PATIENCE_S, then does the same
+    has not, after a restart                    keeps its keys; after PATIENCE_S it shows later
+                                                writes, too
 
 The keys are loaded again once the daemon has caught up. A watch that was running by then might not
 have sent all of them yet.
@@ -128,7 +128,7 @@ class Mirror(Mapping[str, Any]):
 class _Readiness:
     """Whether the daemon of one connection has caught up with its cluster.
 
-    Two kinds of daemons can't tell: those of earlier releases, and a new one without a disk that
+    Two kinds of daemons can't tell: those of earlier releases, and one that has lost its state and
     takes itself for alone, although other machines may be about to dial it. They have caught up
     once they are linked, and either synced or linked for SETTLE_S. (A daemon is never synced while
     one of its configured peers is down.)
@@ -140,14 +140,14 @@ class _Readiness:
         self._is_doubted = True  # False once the daemon's own answer counts
         self._linked_s: float | None = None  # its uptime when it was first seen with a link
 
-    def judge(self, status: Fields, *, has_restarted: bool) -> None:
-        """Take a status. `has_restarted`: the mirror has its keys from an earlier run."""
+    def judge(self, status: Fields, *, is_replaced: bool) -> None:
+        """Take a status. `is_replaced`: the mirror has its keys from a node with another id."""
         tells = "catch_up" in status
         if not self.missing and status["uptime_s"] >= REDIAL_S:
             self._linked_s = 0.0 if status["peers_up"] else None  # it has had its link for long
         self.missing = status["catch_up"]["missing"] if tells else ""
         self.may_be_synced = False
-        may_be_dialled = has_restarted and not status["data"] and status["uptime_s"] < REDIAL_S
+        may_be_dialled = is_replaced and status["uptime_s"] < REDIAL_S
         has_members = status["members"] > 1
         lacks_peer = not tells and status["peers_configured"] > status["peers_up"]
         # A link comes before the members that it brings. But it may also be that of a program.
@@ -162,7 +162,7 @@ class _Readiness:
         elif has_members or lacks_peer:
             self.missing = "no other machine is linked"
         elif may_be_dialled:
-            self.missing = "it has no disk, and other machines may be about to dial it"
+            self.missing = "it is new, and other machines may be about to dial it"
         else:
             self._is_doubted = False
 
@@ -227,7 +227,8 @@ class MirrorFeed:
         # While a question is open, the end of the time for an answer. Else when the next is due.
         self._due_s = float("-inf")
         self._watch: int | None = None  # its number; None while WAITING
-        self._loading: dict[str, Any] | None = None  # the snapshot so far; None once it is complete
+        self._loading: dict[str, Any] | None = None  # the snapshot so far; None once it is shown
+        self._is_loaded = False  # the snapshot is complete
 
     def pause_s(self, error: ScuttledError) -> float:
         """Record that the connection has failed, and return how long to wait before the next one.
@@ -279,7 +280,9 @@ class MirrorFeed:
         readiness = self._readiness
         if op == "status":
             self._status = self._talk.answer(number) or {}
-            readiness.judge(self._status, has_restarted=self._has_restarted)
+            old_node, _ = self._loaded_from or self._run
+            is_replaced = self._has_restarted and old_node != self._status["node"]
+            readiness.judge(self._status, is_replaced=is_replaced)
             if readiness.may_be_synced:
                 wait_ms = int(min(WAITING_POLL_S, self.timeout_s / 2) * 1000)
                 self._ask("wait", {"synced": True, "wait_ms": max(wait_ms, 1)}, now_s)
@@ -294,7 +297,10 @@ class MirrorFeed:
         mode = self._choose_mode()
         if mode is not self._mode:
             self._begin_watch(mode)
-        if mode is _Mode.WAITING:
+        is_withheld = mode is _Mode.KEEPING and self._is_patient()
+        if self._is_loaded and not is_withheld:
+            self._end_loading()
+        if mode is _Mode.WAITING or is_withheld:
             self._due_s = now_s + WAITING_POLL_S
         elif readiness.missing or _is_cut_off(self._status):
             self._due_s = now_s + BEHIND_POLL_S
@@ -314,14 +320,18 @@ class MirrorFeed:
     def _choose_mode(self) -> _Mode:
         if not self._readiness.missing:
             return _Mode.CAUGHT_UP
+        if self._has_restarted:
+            return _Mode.KEEPING  # at once, since only a running watch reports deletions
+        return _Mode.WAITING if self._mode is _Mode.WAITING and self._is_patient() else _Mode.BEHIND
+
+    def _is_patient(self) -> bool:
+        """Return True while the daemon may still be about to catch up."""
         uptime_s = self._status["uptime_s"]
         if self._first_uptime_s is None:
             self._first_uptime_s = uptime_s
         # A daemon that has been without a link since long ago is not worth waiting for.
         since_s = self._first_uptime_s if self._status["peers_up"] else 0.0
-        if self._mode is _Mode.WAITING and uptime_s < since_s + PATIENCE_S:
-            return _Mode.WAITING
-        return _Mode.KEEPING if self._has_restarted else _Mode.BEHIND
+        return bool(uptime_s < since_s + PATIENCE_S)
 
     # --- the keys ---
 
@@ -335,6 +345,11 @@ class MirrorFeed:
 
     def _begin_loading(self) -> None:
         self._loading = self.values.copy() if self._mode is _Mode.KEEPING else {}
+        self._is_loaded = False
+
+    def _end_loading(self) -> None:
+        if self._loading is not None:
+            self.values, self._loading = self._loading, None
 
     def _apply(self, fields: Row) -> None:
         """Apply a row of the watch."""
@@ -346,9 +361,10 @@ class MirrorFeed:
         if row.op == "reset":
             self._begin_loading()
         elif row.op == "live" and self._loading is not None:
-            self.values, self._loading = self._loading, None
+            self._is_loaded = True
             self._backoff.reset()
-            if not is_keeping:
+            if not is_keeping:  # else the next status decides
+                self._end_loading()
                 self._loaded_from = self._run
         elif row.op in ("set", "del", "expire") and row.key.startswith(self.prefix):
             _, written_ms = revision(row.rev)

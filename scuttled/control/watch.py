@@ -347,6 +347,8 @@ class Watch(Stream):
         self._readers = {watched.name: LogReader(self._end(watched)) for watched in self._models()}
         # True until the `live` row that ends a snapshot.
         self._is_in_snapshot = snapshot
+        # False until the watch follows this run of the node. Later gaps are not due to its start.
+        self._has_read = not after
         self._owes_clock = False  # rows were sent that the clocks sent so far may not cover
         self._leading_rows: list[ChangeRow] = []  # come before all others: `reset` or `live`
         # Why the watch has to start over, while it waits for a node that knows nothing yet.
@@ -496,13 +498,15 @@ class Watch(Stream):
         rows = self._leading_rows
         self._leading_rows = []
         if self._gap:
-            if self._waits_for_cluster(now):
+            if not self._has_read and self._waits_for_cluster(now):
                 return Part(rows)
+            self.deadline_s = math.inf
             rows.append(self._start_over())
         try:
             if now.mono_s >= self.deadline_s and not self._waits_for_cluster(now):
                 self._check_caught_up()
             self._read(rows, now)
+            self._has_read |= not any(reader.resume_clock for reader in self._readers.values())
         except Gap as gap:
             self._note_gap(gap)
             return Part(rows)

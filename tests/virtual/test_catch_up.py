@@ -1,5 +1,6 @@
 """A node that has not caught up with its cluster confirms nothing, and replaces no file."""
 
+import shutil
 import signal
 
 import pytest
@@ -134,6 +135,9 @@ def test_the_last_member_has_caught_up_although_its_inviter_is_gone(fleet):
     fleet.time.sleep(1)
     b.cli("forget", "a")
     assert is_caught_up(b.restart())
+    fleet.time.sleep(10)
+    b.cli("status", "--check")
+    b.wait("--synced", timeout_s=1)
 
 
 # --- which confirmations count ---
@@ -259,3 +263,49 @@ def test_an_npm_peer_that_is_down_blocks_no_wait(fleet):
     talk = NpmConversation(bridge, Instant(0.0, a.node.wall_ms))
     a.daemon.parts.status.npm_peers.dialled.append(NpmPeer("127.0.0.1:9", talk, dialled=True))
     a.wait("--synced", timeout_s=1)
+
+
+def new_pair_without_its_seed(fleet):
+    b, c = (fleet.daemon(name, peers=["seed", "b", "c"]) for name in "bc")
+    until(lambda: len(b.members()) == 2, "b to know c")
+    return b, c
+
+
+def test_a_new_node_learns_nothing_by_a_restart(fleet):
+    b, c = new_pair_without_its_seed(fleet)
+    b.restart()
+    fleet.time.sleep(10)
+    assert (is_caught_up(b), is_caught_up(c)) == (False, False)
+
+
+def test_a_watch_goes_on_after_a_drop_although_its_node_has_not_caught_up(fleet):
+    b, _ = new_pair_without_its_seed(fleet)
+    b.cli("-m", "m", "set", "old", "v")
+    with b.tail("-m", "m", "watch") as tail:
+        fleet.time.sleep(1)
+        b.cli("model", "drop", "m", "--yes")
+        b.cli("-m", "m", "set", "new", "v")
+        fleet.time.sleep(1)
+        assert any("new" in line for line in tail.end(signal.SIGTERM))
+
+
+def test_render_follows_a_key_that_was_written_between_the_two_starts(fleet, out):
+    a, b = pair(fleet)
+    out.write_text("servers: 1")
+    b.stop()
+    fleet.time.sleep(2)
+    a.restart().cli("set", "svc/a", "2")
+    with a.tail(*render_args(out)):
+        becomes(out, "servers: 2")
+
+
+def test_render_keeps_its_file_when_the_first_machine_returns_with_an_empty_disk(fleet, out):
+    a, b = pair(fleet)
+    with a.tail(*render_args(out)):
+        becomes(out, "servers: 1")
+        b.pause()
+        a.stop()
+        shutil.rmtree(a.data)
+        a.start()
+        fleet.time.sleep(20)
+        assert out.read_text() == "servers: 1"

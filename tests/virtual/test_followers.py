@@ -1,8 +1,12 @@
 """Followers skip what is older than their start, and end on the true state."""
 
 import signal
+from contextlib import suppress
 
 import pytest
+
+from scuttled import Map, replicate
+from scuttled.errors import ScuttledError
 
 FOLLOWERS = {"on": ["on", "--from-now"], "watch": ["watch", "--from-now"]}
 
@@ -143,3 +147,35 @@ def test_a_watch_of_a_value_ends_on_the_value(fleet, tmp_path):
     for daemon in (a, b):
         (tmp_path / "copy").write_bytes((tmp_path / "cursor").read_bytes())
         daemon.fails(75, *watch, "--cursor-file", str(tmp_path / "copy"))
+
+
+@pytest.mark.parametrize("kind", FOLLOWERS)
+def test_the_start_moves_with_a_clock_that_is_set_forward(fleet, kind):
+    a, n = fleet.daemon("a"), with_clock(fleet, "n", -3600)
+    write(a, kind, "old")
+    fleet.time.sleep(3)
+    tail = n.tail(*FOLLOWERS[kind])
+    fleet.time.sleep(3)
+    n.clock_ahead_s = 0
+    write(a, kind, "new")
+    n.cli("join", a.address)
+    fleet.time.sleep(10)
+    assert names(tail.end(signal.SIGTERM)) == ["new"]
+
+
+def test_a_linked_program_is_no_cluster(fleet):
+    a, n = fleet.daemon("a"), fleet.daemon("n")
+    write(a, "on", "old")
+
+    async def stay_linked():
+        with suppress(ScuttledError):
+            await replicate(Map("default"), await fleet.network.connect("program", n.address))
+
+    fleet.time.begin(stay_linked)
+    fleet.time.sleep(20)
+    tail = n.tail(*FOLLOWERS["on"])
+    fleet.time.sleep(1)
+    n.cli("join", a.address)
+    write(a, "on", "new")
+    fleet.time.sleep(10)
+    assert names(tail.end(signal.SIGTERM)) == ["new"]

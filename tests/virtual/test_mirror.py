@@ -198,3 +198,15 @@ def test_a_mirror_is_not_current_while_changes_cannot_reach_it(fleet, frozen):
     flags.becomes({"new": True}, is_current=False)
     daemon.resume()
     flags.becomes({"new": True})
+
+
+def test_a_flag_that_is_deleted_soon_after_a_restart_is_gone(fleet):
+    a, b = pair(fleet)
+    a.cli("set", "flags/tried", "v")
+    mirror = Recorded(fleet, a)
+    b.kill9()
+    a.restart()
+    fleet.time.sleep(2)
+    a.cli("del", "flags/tried")
+    fleet.time.sleep(5)
+    assert "tried" not in mirror

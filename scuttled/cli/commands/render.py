@@ -289,6 +289,7 @@ class RenderLoop:
                 self._debounce.changed(time.monotonic())
             if self._template.has_changed():
                 self._rejected = None  # the template may be correct now
+                self._guard.note_new_template()
                 self._debounce.changed(time.monotonic())
             if time.monotonic() >= self._debounce.due:
                 self._render(client)
@@ -356,7 +357,8 @@ class RenderLoop:
         self._watched = model, patterns
         if self._stream is not None:
             self._stream.close()
-        self._watch = KeyWatch(patterns, model, False, "")
+        # The present keys show the guard which of them were written since the daemon started.
+        self._watch = KeyWatch(patterns, model, not self._guard.is_open, "")
         self._begin_watch(client)
         return True
 
