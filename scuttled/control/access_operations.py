@@ -209,7 +209,12 @@ def _other_holders(
     }
     # A node that has joined by an invitation may not have shown its certificate yet.
     unseen = {other for other in running if not trust.certificates_of(other)}
-    former = namesakes - running  # earlier keys of the same machine
+    # Earlier keys of the same machine. A namesake that is only down may be another machine.
+    former = {
+        other
+        for other in namesakes - running
+        if trust.is_expelled(other) or id_of_key(other) not in node.members.known
+    }
     shared = {
         certificate: holders
         for certificate in trust.certificates_of(key)

@@ -257,9 +257,18 @@ class Daemon:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(parts.control.finish)
                 if not node.durability.failure:
+                    # Without a disk, writes that wait on paused links would be lost. Such a node
+                    # also keeps nothing that an expelled peer might send.
+                    paused = [link.exchange for link in node.links.values() if link.exchange.pause]
+                    if node.durability.stored:
+                        paused = []
+                    elif node.screening is not None:
+                        node.screening.end(self.environment.now())
                     node.stop(self.environment.now().wall_ms)
                     with trio.move_on_after(STOP_ACK_S):
-                        while not node.peers_have_all_of(MEMBERS):
+                        while not (
+                            node.peers_have_all_of(MEMBERS) and all(e.synced for e in paused)
+                        ):
                             await progress.wait()
                 while not node.durability.is_saved() and not node.durability.failure:
                     await progress.wait()

@@ -8,6 +8,7 @@ a restart. Only the daemon's user can read that file. It is empty once the join 
 The fields are those of `Join`. The line of an invitation that was refused has no secret.
 """
 
+import codecs
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -67,7 +68,9 @@ def configured_invitation(join: str, origin: str, environ: Mapping[str, str]) ->
 
 def _read(path: Path) -> str:
     with path.open("rb") as file:
-        return file.read(FILE_BYTES_MAX).decode("utf-8", "replace")
+        data = file.read(FILE_BYTES_MAX)
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes
+    return data.decode("utf-16" if is_utf16 else "utf-8", "replace")
 
 
 def join_to_text(join: Join | None) -> str:

@@ -32,6 +32,7 @@ from scuttled.daemon.joining import (
 )
 from scuttled.errors import (
     ConfigError,
+    DataError,
     Refused,
     ScuttledError,
     StorageError,
@@ -259,10 +260,12 @@ class Peering:
             raise not_installed("joining by an invitation", "secure")
         try:
             return configured_invitation(join, origin, self.dialer.environment.environ)
-        except ConfigError as error:
-            if trust.is_standalone and self.dialer.join is None:
+        except (ConfigError, DataError) as error:  # the latter: a relative path is not there
+            has_members = bool(self._node.members.known.keys() - {self._node.author.node_id})
+            if trust.is_standalone and not has_members and self.dialer.join is None:
                 raise
-            logger.debug("%s", error.message)
+            level = logging.WARNING if isinstance(error, DataError) else logging.DEBUG
+            logger.log(level, "the invitation is ignored: %s", error.message)
             return None
 
     def use_invitation(self, invitation: Invitation | None) -> None:

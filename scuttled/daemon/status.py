@@ -133,6 +133,7 @@ class Diagnosis:
             for target in self.targets
             if target.origin != SAVED or self.node.alone or self.node.catch_up.is_blank
             for peer in self.missing_peers(target)
+            if not peer.is_program
         ]
         if join := self.gossip.dialer.open_join:
             messages.append(join.summary)
@@ -231,7 +232,9 @@ class Diagnosis:
         reasons = [f"{host} was refused: {end.text}" for host, end in refused]
         if only_self := [t.text for t in self.targets if t.peers and not self.remote_peers(t)]:
             reasons.append(f"{', '.join(only_self)} leads to this node itself")
-        if not (unlinked or links or reasons or any(map(self.missing_peers, self.targets))):
+        if not (
+            unlinked or links or reasons or any(map(self.missing_peers, self.targets.wanted()))
+        ):
             return  # no other node was ever there, or all have left on purpose
         if self._is_starting(now) and not (links or reasons):
             return

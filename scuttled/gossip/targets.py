@@ -13,6 +13,7 @@ import trio
 
 from scuttled.config.address import parse_address
 from scuttled.node.node import Node
+from scuttled.protocol.handshake import DONE
 from scuttled.protocol.link import Link
 from scuttled.protocol.messages import TLS, Code, Hello
 from scuttled.replica.update import NodeId
@@ -63,6 +64,7 @@ class Peer:
     name: str = ""
     version: str = ""
     accepts_tls: bool = False
+    is_program: bool = False
     # When a link to it was last up, as wall-clock time. None if there was none.
     seen_ms: int | None = None
     mode: DialMode = DialMode.DEFAULT
@@ -95,6 +97,7 @@ class Peer:
         self.name = hello.name
         self.version = hello.version
         self.accepts_tls = TLS in hello.features
+        self.is_program = DONE in hello.features
 
     def mark_up(self) -> None:
         """Record that this node is linked with the peer, whichever end has dialled."""
@@ -302,12 +305,15 @@ class Targets:
         """Return the targets whose peers are missed when they are down.
 
         While this node has links, a saved target is not missed: its machine may be gone for ever.
+        The same holds once all other members were removed.
         """
-        has_links = bool(self._node.links)
+        node = self._node
+        is_last = not (node.alone or node.catch_up.is_blank) and len(node.members.known) == 1
+        needs_none = bool(node.links) or is_last
         return [
             target
             for target in self
-            if not (has_links and target.origin == SAVED)
+            if not (needs_none and target.origin == SAVED)
             or any(peer.node_id in self._node.links for peer in target.peers.values())
         ]
 

@@ -239,6 +239,7 @@ class Membership:
         self.read()
         if me := self.known.get(self.author.node_id):
             self.slept_ms = me.slept_ms
+            self.blank = me.blank  # it has learned nothing by a restart
             self.trusted_ms, self.moved = me.trusted_ms, me.moved
         away_ms = wall_ms - hlc_ms
         if hlc_ms and away_ms > self.settings.forget_after_ms // 2:
@@ -483,6 +484,12 @@ class Membership:
 
     def publish_verdicts(self, verdicts: Mapping[NodeId, Verdict], wall_ms: int) -> None:
         """Publish which members are down."""
+        # By a clock that is far behind, others would take a new verdict for an old one.
+        behind_ms = self.author.hlc.last // TICKS_PER_MS - wall_ms
+        if behind_ms > self.settings.max_skew_ms:
+            now_ms = wall_ms + behind_ms
+            new = {n for n, v in verdicts.items() if v.since_ms and not self.is_down(n)}
+            verdicts = {**verdicts, **dict.fromkeys(new, Verdict(now_ms, now_ms))}
         packed = b"".join(_VERDICT.pack(node_id, *times) for node_id, times in verdicts.items())
         self._write(DOWN, BYTES, packed, wall_ms)
 

@@ -77,6 +77,12 @@ class Screening:
         others = {member.node_id for member in self._members.others(now.wall_ms)} - answered
         return any(map(self._key_of, others)) or self.is_dialling()
 
+    def end(self, now: Instant) -> None:
+        """Resume the links now."""
+        if self._until_s is not None:
+            self._until_s = now.mono_s
+            self.check(now)
+
     def check(self, now: Instant) -> None:
         """Resume the links if enough peers have answered, or if the time is over."""
         if self._until_s is None:

@@ -260,3 +260,28 @@ def test_an_invitation_is_withdrawn_only_on_its_issuer_which_other_nodes_name(fl
     for _ in range(2):
         a.cli("invite", "--withdraw", "-", stdin=line.encode())
     assert a.ask("status")["invitations"] == 0
+
+
+@pytest.mark.parametrize("is_rotated", [False, True])
+def test_a_member_starts_without_its_file(fleet, a, tmp_path, monkeypatch, is_rotated):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "invitation").write_text(invite(a) + "\r\n", "utf-16")
+    b = fleet.daemon("b", args=["--join", "invitation"])
+    b.wait("--key", "k=v")
+    b.stop()
+    (tmp_path / "invitation").unlink()
+    if is_rotated:
+        (b.data / "key").unlink()
+    assert b.start().text("get", "k") == "v"
+
+
+def test_a_node_without_disk_delivers_its_writes_although_it_stops_at_once(fleet, a):
+    b = fleet.daemon("b", args=["--join", invite(a)])
+    b.wait("--key", "k=v")
+    c = fleet.daemon("c", peers=["b"], args=["--memory", "--join", invite(a)], start=False)
+    b.pause()
+    c.start().wait("--peers", "1")
+    assert c.node.screening.is_active
+    c.cli("set", "last", "words")
+    c.stop()
+    assert a.text("get", "last") == "words"

@@ -4,6 +4,7 @@ import pytest
 from support.waiting import until
 
 from scuttled.cli import network_checks
+from scuttled.membership.membership import Verdict
 
 
 @pytest.fixture(autouse=True)
@@ -122,3 +123,13 @@ def test_a_machine_that_sleeps_at_times_is_reported_as_away_and_not_as_silent(fl
     laptop.kill9()
     until(lambda: _summary(a).startswith("1 of 2 machines up; laptop away for "), "it to be down")
     assert a.ask("status")["members_silent"] == 0
+
+
+def test_a_neighbour_whose_clock_is_far_behind_does_not_hide_a_death(fleet):
+    a, w, d = fleet.chain("a", "w", "d")
+    w.clock_ahead_s = -30 * 86_400
+    fleet.time.sleep(3)
+    verdict = Verdict(w.node.wall_ms, w.node.wall_ms)
+    w.node.members.publish_verdicts({d.node.author.node_id: verdict}, w.node.wall_ms)
+    since_ms = w.node.members.verdicts[d.node.author.node_id].since_ms
+    assert since_ms == pytest.approx(a.node.wall_ms, abs=60_000)

@@ -110,3 +110,10 @@ def test_two_running_machines_with_one_name_are_no_rotation(cluster):
     cluster.add("c", ONE)
     with pytest.raises(Refused, match="shares its certificate"):
         cluster.expel(cluster.add("c", ONE))
+
+
+def test_a_namesake_that_is_only_rebooting_is_not_locked_out(cluster):
+    rebooting = cluster.add("ubuntu", ONE)
+    cluster.here.node.members.stopped[bytes.fromhex(rebooting)] = WALL
+    with pytest.raises(Refused, match="shares its certificate"):
+        cluster.expel(cluster.add("ubuntu", ONE))
