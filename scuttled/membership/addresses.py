@@ -17,6 +17,7 @@ import ipaddress
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 
 from scuttled.config.address import is_loopback, parse_address
 from scuttled.errors import ConfigError
@@ -131,6 +132,7 @@ def is_dialable(text: str) -> bool:
     return bool(text) and not text.startswith(WILDCARD_PREFIXES)
 
 
+@lru_cache(maxsize=1024)  # an idle node asks this of its links every second
 def is_for_others(text: str) -> bool:
     """Return whether an address means the same on any machine that can reach it."""
     try:
@@ -146,6 +148,7 @@ def is_for_others(text: str) -> bool:
     return not (ip.is_unspecified or ip.is_link_local or ip.is_multicast)
 
 
+@lru_cache(maxsize=1024)  # an idle node asks this of its members every second
 def is_remote(text: str) -> bool:
     """Return whether a member's address is beyond this machine."""
     try:

@@ -292,7 +292,8 @@ class Exchange:
             if self.link.up and model.name not in self.stopped and self.pause is None:
                 self._ask_for_updates(self._new_session(model), self.link.received_at.mono_s)
             return
-        self._check_folds(session)
+        if session.awaits_folds:
+            self._check_folds(session)
         if session.joins != model.joins:
             self.restart(model)
         self._schedule_updates(session)
@@ -369,7 +370,8 @@ class Exchange:
             finally:
                 self.host.folds_learned(session.model)
             session.moved_s = self.link.received_at.mono_s
-            self._check_folds(session)
+            if session.awaits_folds:
+                self._check_folds(session)
 
     def _check_folds(self, session: Session) -> None:
         """Open a session that has waited for folds. They may have come over another link."""
@@ -419,7 +421,8 @@ class Exchange:
             if delta.model in self.stopped:
                 return
             raise RemoteProtocolError(f"DELTA for model '{delta.model}', which has no session")
-        self._check_folds(session)
+        if session.awaits_folds:
+            self._check_folds(session)
         if session.rejoining or not self.link.receives:
             # The peer sent this before it knew that a RESET is due.
             return
@@ -448,7 +451,8 @@ class Exchange:
     def receive_reset(self, message: Reset, now: Instant) -> None:
         """Gather a part of the peer's state. Hand the state to the node once it is complete."""
         if not self._keeps(message) and (session := self.sessions.get(message.model)) is not None:
-            self._check_folds(session)
+            if session.awaits_folds:
+                self._check_folds(session)
             snapshot = session.receive_reset(message, now)
             self._note_received(session, message, now)
             if snapshot is not None:

@@ -142,7 +142,7 @@ class Session:
         # until it arrives, and while we wait for such an answer.
         self.our_clock: ClockMessage | None = None
         self.their_clock: ClockMessage | None = None
-        self._awaits_folds = False  # the peer's CLOCK named folds that the model lacked
+        self.awaits_folds = False  # the peer's CLOCK named folds that the model lacked
 
         # --- Sending half. Invariant: acked <= cursor <= end of the log.
 
@@ -261,7 +261,7 @@ class Session:
         if message.again and not (is_answer and ours is not None and ours.whole == message.whole):
             self.our_clock = None
         self.their_clock = message
-        self._awaits_folds = not self.has_their_folds
+        self.awaits_folds = not self.has_their_folds
         self._their_round = message.round
         self._is_repair = message.whole
         folds = self.model.folds
@@ -287,9 +287,9 @@ class Session:
 
     def take_awaited_folds(self) -> bool:
         """Go on if the folds of the peer's CLOCK have come, over any link. Returns True if so."""
-        if not (self._awaits_folds and self.has_their_folds):
+        if not self.has_their_folds:
             return False
-        self._awaits_folds = False
+        self.awaits_folds = False
         self.theirs.refresh()
         self.confirmed.refresh()
         if self.state is State.WAITING:
