@@ -233,7 +233,7 @@ class MirrorFeed:
     def pause_s(self, error: ScuttledError) -> float:
         """Record that the connection has failed, and return how long to wait before the next one.
 
-        No error is final: nobody could catch it, and the next daemon may not have its cause.
+        No error is final: no caller could catch it, and the next daemon may not have its cause.
         """
         self.problem = error.message
         return self._backoff.next_s()

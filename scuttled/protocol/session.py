@@ -744,7 +744,7 @@ class Session:
         kept = {source: time for source, time in times.items() if source not in self.refused}
         if not self._covers_refused(kept):
             return kept
-        # A fold lists such a source. Its other sources replace it, if there is room for them.
+        # A fold lists such a source. Its other sources replace it, if they fit into the clock.
         listed = Clock(kept, self.model.folds).unfolded()
         if len(listed) + len(self.model.clock) <= SOURCES_MAX // 2:
             kept = listed

@@ -54,7 +54,7 @@ def test_a_node_without_disk_confirms_no_write_before_its_first_link(fleet, leve
 
 @pytest.mark.parametrize("condition", [["--synced"], ["--key", "svc/a=1"]], ids=" ".join)
 def test_a_node_that_was_away_does_not_vouch_for_its_old_state(fleet, condition):
-    """It dials nobody, and has last seen the other one shut down."""
+    """It dials no peer, and has last seen the other one shut down."""
     a, b = pair(fleet)
     b.stop()
     a.stop()
