@@ -308,7 +308,8 @@ class Targets:
         The same holds once all other members were removed.
         """
         node = self._node
-        is_last = not (node.alone or node.catch_up.is_blank) and len(node.members.known) == 1
+        has_removed = node.members.model.tombstones > 0 and not node.catch_up.is_blank
+        is_last = has_removed and len(node.members.known) == 1
         needs_none = bool(node.links) or is_last
         return [
             target
