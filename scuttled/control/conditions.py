@@ -109,7 +109,9 @@ class Synced:
             self._retarget()
         if reason := self.node.time.future:
             yield reason
-        yield from list(_peers_not_up(self.daemon, now)) or has_caught_up(self.node, now)
+        behind = list(has_caught_up(self.node, now))
+        if behind or len(self.node.members.known) > 1:  # else no peer leads to a member
+            yield from list(_peers_not_up(self.daemon, now)) or behind
         for model in self.node.user_models():
             if not model.is_saved:
                 yield f"model {model.name} is not yet on disk here"

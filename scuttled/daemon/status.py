@@ -98,6 +98,10 @@ class Diagnosis:
     def missing_peers(self, target: Target) -> list[Peer]:
         """Return the peers of `target` that should be linked and are not. Peers that were shut down
         on purpose, forgotten or expelled are not missing, nor are those that dialled this node."""
+        members = self.node.members
+        has_removed = members.model.tombstones > 0 and not self.node.catch_up.is_blank
+        if target.origin == SAVED and has_removed and len(members.known) == 1:
+            return []  # it led to a member, and all of them were removed
         return [
             peer
             for peer in self.remote_peers(target)
@@ -232,9 +236,7 @@ class Diagnosis:
         reasons = [f"{host} was refused: {end.text}" for host, end in refused]
         if only_self := [t.text for t in self.targets if t.peers and not self.remote_peers(t)]:
             reasons.append(f"{', '.join(only_self)} leads to this node itself")
-        if not (
-            unlinked or links or reasons or any(map(self.missing_peers, self.targets.wanted()))
-        ):
+        if not (unlinked or links or reasons or any(map(self.missing_peers, self.targets))):
             return  # no other node was ever there, or all have left on purpose
         if self._is_starting(now) and not (links or reasons):
             return

@@ -305,16 +305,12 @@ class Targets:
         """Return the targets whose peers are missed when they are down.
 
         While this node has links, a saved target is not missed: its machine may be gone for ever.
-        The same holds once all other members were removed.
         """
-        node = self._node
-        has_removed = node.members.model.tombstones > 0 and not node.catch_up.is_blank
-        is_last = has_removed and len(node.members.known) == 1
-        needs_none = bool(node.links) or is_last
+        has_links = bool(self._node.links)
         return [
             target
             for target in self
-            if not (needs_none and target.origin == SAVED)
+            if not (has_links and target.origin == SAVED)
             or any(peer.node_id in self._node.links for peer in target.peers.values())
         ]
 

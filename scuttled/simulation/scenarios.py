@@ -356,12 +356,7 @@ class Operator:
                         for daemon in self.daemons
                         if (await daemon.ask("status"))["ahead_ms"]
                     ]
-                if not faults:
-                    faults = [
-                        f"{daemon} has not caught up, although all members are linked"
-                        for daemon in self.daemons
-                        if await _has_caught_up(daemon) is False
-                    ]
+                faults = faults or await self._not_caught_up()
             if not faults:
                 break
             if trio.current_time() > began_s + PATIENCE_S:
@@ -372,6 +367,17 @@ class Operator:
         self._wrong_clock = None
         self.ledger.note("all members are linked, and show what they should")
         self.checks.update((checks.EQUAL, checks.KEYS, checks.SUM, checks.EVENTS))
+
+    async def _not_caught_up(self) -> list[str]:
+        """Return which daemons say that they have not caught up, although all are linked."""
+        answers = {daemon: await _has_caught_up(daemon) for daemon in self.daemons}
+        if self.counts["retire"] and not any(answers.values()):
+            return []  # all that knew the cluster may have retired before they met the others
+        return [
+            f"{daemon} has not caught up, although all members are linked"
+            for daemon, answer in answers.items()
+            if answer is False
+        ]
 
     async def _check_no_confirmation(self, daemon: DaemonMember) -> None:
         """Raise Violation if a daemon that is cut off since its start vouches for its cluster."""

@@ -47,6 +47,7 @@ KEPT = {
     "the simulated npm peer broke ties in another way than npm": (1919, ""),
     "an event of an npm peer came while the daemon's clock was behind": (2160, ""),
     "a lease that all daemons had lost returned from an npm peer": (4566, ""),
+    "all machines that knew the cluster retired before they met the new ones": (3674, ""),
 }
 
 
