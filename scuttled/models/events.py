@@ -72,6 +72,12 @@ def _is_event(slot: Slot) -> bool:
     return slot.kind != DELETED and slot.slot.startswith(MARK)
 
 
+def _is_original(slot: Slot) -> bool:
+    """Return True if an event is as its author wrote it, perhaps with another end."""
+    is_moved = slot.timestamp == made_at(slot) and node_of(made_by(slot)) == node_of(slot.source)
+    return is_moved or made_by(slot) == slot.source
+
+
 class _EventFollower(Follower):
     """Follows events, and treats a copy like its original."""
 
@@ -103,7 +109,7 @@ class _EventFollower(Follower):
     def has_to_wait(self, record: bytes, source: Source) -> bool:
         if self._unknown_folds:
             slot = parse(record, source)
-            if made_by(slot) == source and self.may_be_folded(slot):
+            if _is_original(slot) and self.may_be_folded(slot):
                 self.has_waited = True
                 return True
         return super().has_to_wait(record, source)
@@ -193,8 +199,8 @@ class Listener:
             return True
         if slot.timestamp < time and node_of(author) != node_of(slot.source):
             follower.given.rise(stand_ins, time)
-        if slot.timestamp == time and node_of(author) == node_of(slot.source):
-            return False  # the original, perhaps with another end
+        if slot.timestamp == time and _is_original(slot):
+            return False
         # The first cursor may cover the copy itself: it is a node's clock, or an earlier release's.
         return (
             self._first.covers(slot.source, slot.timestamp)

@@ -48,6 +48,8 @@ KEPT = {
     "an event of an npm peer came while the daemon's clock was behind": (2160, ""),
     "a lease that all daemons had lost returned from an npm peer": (4566, ""),
     "all machines that knew the cluster retired before they met the new ones": (3674, ""),
+    "the same, with one new machine": (2237, ""),
+    "an event with a moved end ran again while the cursor's fold was unknown": (4740, ""),
 }
 
 
