@@ -110,7 +110,7 @@ class Synced:
         if reason := self.node.time.future:
             yield reason
         behind = list(has_caught_up(self.node, now))
-        if behind or len(self.node.members.known) > 1:  # else no peer leads to a member
+        if behind or not self.node.members.is_last:  # else no peer leads to a member
             yield from list(_peers_not_up(self.daemon, now)) or behind
         for model in self.node.user_models():
             if not model.is_saved:

@@ -98,9 +98,7 @@ class Diagnosis:
     def missing_peers(self, target: Target) -> list[Peer]:
         """Return the peers of `target` that should be linked and are not. Peers that were shut down
         on purpose, forgotten or expelled are not missing, nor are those that dialled this node."""
-        members = self.node.members
-        has_removed = members.model.tombstones > 0 and not self.node.catch_up.is_blank
-        if target.origin == SAVED and has_removed and len(members.known) == 1:
+        if target.origin == SAVED and self.node.members.is_last:
             return []  # it led to a member, and all of them were removed
         return [
             peer

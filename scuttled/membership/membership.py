@@ -337,6 +337,11 @@ class Membership:
         verdict = self.verdicts.get(node_id)
         return verdict is not None and verdict.since_ms > 0
 
+    @property
+    def is_last(self) -> bool:
+        """True if the cluster had other members, and all of them were removed."""
+        return len(self.known) == 1 and self.model.tombstones > 0 and self.blank is None
+
     def sleeps(self, member: Member, wall_ms: int) -> bool:
         """Return whether the member's machine sleeps at times, as laptops do.
 
