@@ -145,8 +145,8 @@ def table(
     """Return aligned text with a header. Cells are escaped.
 
     If it is wider than `columns`, columns with nothing but "-" are left out, and then the widest
-    cells are cut with …. An ADDRESS keeps its port. `notes` are lines below each row, wrapped
-    and not cut.
+    cells are cut with …. An ADDRESS keeps its port, and a NAME or NODE its end. `notes` are lines
+    below each row, wrapped and not cut.
 
     `styles` maps the exact text of a cell to its colour (SGR numbers). None means no colour, also
     in the header.
@@ -155,8 +155,7 @@ def table(
 
     def prepare(title: str, cell: bytes | str) -> str:
         # Cut at once, since it takes long to measure values of many thousand characters.
-        shorten = _cut_address if title == "ADDRESS" else cut
-        return escape(cell) if columns is None else shorten(escape(cell), columns)
+        return escape(cell) if columns is None else _CUTS.get(title, cut)(escape(cell), columns)
 
     escaped = [[*map(prepare, header, row)] for row in [header, *rows]]
     widths = [max(map(display_width, cells)) for cells in zip(*escaped, strict=True)]
@@ -167,10 +166,9 @@ def table(
             widths = list(compress(widths, has_content))
         while _row_width(widths) > columns and max(widths) > _CELL_WIDTH_MIN:
             widths[widths.index(max(widths))] -= 1
-        if "ADDRESS" in escaped[0]:
-            at = escaped[0].index("ADDRESS")
-            for row in escaped:
-                row[at] = _cut_address(row[at], widths[at])
+        for at, title in enumerate(escaped[0]):
+            for row in escaped[1:] if title in _CUTS else ():
+                row[at] = _CUTS[title](row[at], widths[at])
     lines = []
     for number, row in enumerate(escaped):
         cells = [pad(cell, size) for cell, size in zip(row, widths, strict=True)]
@@ -202,6 +200,18 @@ def _cut_address(cell: str, size: int) -> str:
     if not (colon and port.isdigit()) or display_width(address) < size:
         return cut(cell, size)
     return f"{cut(host, size - len(port) - 1)}:{port}"
+
+
+def _cut_name(cell: str, size: int) -> str:
+    """Fit a machine's name into `size` columns. Its end stays: that tells machines apart."""
+    is_id = not cell.strip("0123456789abcdef")
+    if is_id or len(cell) <= size or not cell.isascii():
+        return cut(cell, size)
+    tail = cell[len(cell) - size // 2 :]
+    return cut(cell, size - len(tail)) + tail
+
+
+_CUTS = {"ADDRESS": _cut_address, "NAME": _cut_name, "NODE": _cut_name}  # by title of the column
 
 
 def pad(cell: str, size: int) -> str:

@@ -157,6 +157,7 @@ def absent_rows(node: Node, count: Headcount, wall_ms: int) -> list[dict[str, An
                 "node": member.node_id.hex(),
                 "name": member.name,
                 "addresses": list(member.addresses),
+                "has_successor": has_successor(node, member),
                 "state": "unreached" if state == "seen" else state,
                 "seen_ms": _down_since_ms(node, member),
                 "version": member.version,

@@ -88,4 +88,5 @@ def _dialled_machine(status: Facts, label: str) -> str:
 
 
 def _name(row: Facts) -> str:
-    return str(row["name"] or row["node"])
+    """Return the name of a machine, or its id if a member that is not down has that name, too."""
+    return str(row["node"] if row.get("has_successor") or not row["name"] else row["name"])

@@ -107,3 +107,11 @@ def test_json_escapes_an_invisible_character_above_u_ffff_as_a_surrogate_pair():
 )
 def test_an_address_that_is_cut_keeps_its_port(address, shown):
     assert output.table(["ADDRESS"], [[address]], columns=20).splitlines()[1] == shown
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [("web-frontend-production-10", "web-fro…ction-10"), ("0123456789abcdef0", "0123456789abcde…")],
+)
+def test_a_name_that_is_cut_keeps_its_end_and_an_id_its_start(name, shown):
+    assert output.table(["NAME"], [[name]], columns=16).splitlines()[1] == shown

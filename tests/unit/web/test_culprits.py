@@ -60,3 +60,9 @@ def test_a_node_that_misses_too_many_is_cut_off(fields):
 def test_a_problem_with_most_peers_is_about_this_node(peers, names):
     found = culprits(status(*(("future", f"{peer} default") for peer in peers)))
     assert found == {(name, "future") for name in names}
+
+
+def test_a_dead_member_whose_name_is_in_use_is_named_by_its_id():
+    facts = status(("silent", "me"), ("rule", ""), silent=["me"])
+    facts["absent"][0]["has_successor"] = True
+    assert culprits(facts) == {("0a", "silent"), ("me", "rule")}
