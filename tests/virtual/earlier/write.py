@@ -99,6 +99,23 @@ def write_states(home):
     daemon.end(signal.SIGTERM)
 
 
+def write_pasts(home):
+    """States that have deleted the key `gone` and dropped the model `trial`: one of a member of a
+    pair, and one of a node that never had a link."""
+    member, loner = Daemon(home, "member"), Daemon(home, "loner")
+    address = json.loads(member("status", "-j"))["listen"]
+    peer = Daemon(home, "peer", "--peers", address)
+    member("wait", "--peers", "1", "--synced", "--timeout", "30s")
+    for daemon in (member, loner):
+        for args in (["set", "kept", "v"], ["set", "gone", "v"], ["-m", "trial", "set", "k", "v"]):
+            daemon(*args)
+        daemon("del", "gone")
+        daemon("model", "drop", "trial", "--yes")
+    member("wait", "--synced", "--timeout", "30s")
+    for daemon in (member, loner, peer):
+        daemon.end(signal.SIGTERM)
+
+
 def write_models(saved):
     saved.mkdir()
     values = {}
@@ -132,6 +149,7 @@ def main(archive):
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory)
         write_states(home)
+        write_pasts(home)
         write_models(home / "saved")
         write_programs(home)
         text = subprocess.run([*COMMAND, "config", "init"], check=True, capture_output=True).stdout
