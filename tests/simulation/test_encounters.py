@@ -53,6 +53,7 @@ KEPT = [
     (Futures, 7232, "a clock that was set right after the start looked like a reset state"),
     (Futures, 302498, "a peer's clock was lowered, and looked like one that knew a lost write"),
     (Futures, 1123, "all nodes had been ahead, and no clock covered older updates any more"),
+    *((Futures, seed, "the dropped default model was archived") for seed in (87, 100, 103, 163)),
     *(
         (Futures, seed, "a value from a clock 70 s ahead came back, as its successor was lower")
         for seed in (15169, 40243, 43920, 50011, 59806, 59995, 60454, 62671, 64479, 69211)

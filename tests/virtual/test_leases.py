@@ -67,11 +67,10 @@ def test_a_step_of_the_clock_does_not_change_which_write_wins(fleet, step_s):
         assert daemon.text("get", "replaced").strip() == "new"
 
 
-@pytest.mark.parametrize("error_s", [None, -HOUR, HOUR], ids=["1970", "behind", "ahead"])
 @pytest.mark.parametrize("is_member", [False, True])
-def test_a_lease_lasts_as_long_as_asked_once_the_clock_is_set(fleet, error_s, is_member):
+def test_a_lease_of_1970_lasts_as_long_as_asked_once_the_clock_is_set(fleet, is_member):
     a, b = fleet.mesh("a", "b") if is_member else (fleet.daemon("a"), fleet.daemon("b"))
-    set_clock(fleet, a, error_s or ahead_to_1970(fleet), restart=True)
+    set_clock(fleet, a, ahead_to_1970(fleet), restart=True)
     a.cli("set", "short", "v", "--ttl", "60s")
     a.cli("set", "long", "v", "--ttl", "2h")
     set_clock(fleet, a, 0)
@@ -84,11 +83,23 @@ def test_a_lease_lasts_as_long_as_asked_once_the_clock_is_set(fleet, error_s, is
     assert left_ms == pytest.approx((2 * HOUR - 63) * 1000, abs=15_000)
 
 
-@pytest.mark.parametrize("error_s", [-HOUR, HOUR])
-def test_a_lease_lasts_as_long_as_asked_if_a_peer_links_right_after_the_clock_is_set(
-    fleet, error_s
-):
-    a, b = started(fleet, "a", error_s), fleet.daemon("b")
+@pytest.mark.parametrize("error_s", [-HOUR, HOUR], ids=["behind", "ahead"])
+@pytest.mark.parametrize("is_member", [False, True])
+def test_a_lease_keeps_the_end_that_a_wrong_clock_gave_it(fleet, error_s, is_member):
+    a, b = fleet.mesh("a", "b") if is_member else (fleet.daemon("a"), fleet.daemon("b"))
+    set_clock(fleet, a, error_s, restart=True)
+    a.cli("set", "short", "v", "--ttl", "60s")
+    a.cli("set", "long", "v", "--ttl", "2h")
+    end_ms = a.json("get", "long")[0]["expires_ms"]
+    set_clock(fleet, a, 0)
+    a.cli("join", b.address, check=False)
+    fleet.time.sleep(70)
+    assert keys(a) == keys(b) == (["long", "short"] if error_s > 0 else ["long"])
+    assert b.json("get", "long")[0]["expires_ms"] == end_ms
+
+
+def test_a_lease_of_1970_lasts_as_long_as_asked_if_a_peer_links_right_after_the_step(fleet):
+    a, b = started(fleet, "a", ahead_to_1970(fleet)), fleet.daemon("b")
     a.cli("set", "short", "v", "--ttl", "60s")
     a.clock_ahead_s = 0
     b.cli("join", a.address)
@@ -109,7 +120,7 @@ def test_a_lease_that_is_set_right_after_a_step_keeps_its_end(fleet, daemon, err
 
 
 def test_a_lease_whose_end_was_moved_loses_to_a_later_write(fleet):
-    a = started(fleet, "a", -HOUR)
+    a = started(fleet, "a", ahead_to_1970(fleet))
     a.cli("set", "k", "earlier", "--ttl", "1d")
     b = fleet.daemon("b")
     b.cli("set", "k", "later")
@@ -216,9 +227,8 @@ def test_a_wrong_step_and_a_restart_do_not_change_the_end_of_a_lease(fleet, daem
         daemon.restart()
 
 
-@pytest.mark.parametrize("error_s", [-HOUR, HOUR])
-def test_an_end_that_was_corrected_stays_so_after_a_restart(fleet, error_s):
-    a = started(fleet, "a", error_s)
+def test_an_end_that_was_corrected_stays_so_after_a_restart(fleet):
+    a = started(fleet, "a", ahead_to_1970(fleet))
     a.cli("set", "k", "v", "--ttl", "2h")
     set_clock(fleet, a, 0)
     a.restart()
@@ -236,11 +246,11 @@ def test_setting_the_clock_does_not_move_the_end_of_an_imported_key(
     new.cli("import", str(tmp_path / "backup"))
     new.cli("set", "own", "v", "--ttl", "1h")
     set_clock(fleet, new, 0)
-    assert keys(new) == ["k", "own"]
+    assert keys(new) == (["k"] if error_s else ["k", "own"])
     assert new.json("get", "k")[0]["expires_ms"] == daemon.json("get", "k")[0]["expires_ms"]
 
 
-def test_an_import_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon, tmp_path):
+def test_a_wrong_step_moves_neither_imported_nor_own_ends(fleet, daemon, tmp_path):
     daemon.cli("-m", "other", "set", "imported", "v", "--ttl", "1d")
     daemon.cli("-m", "other", "export", str(tmp_path / "backup"))
     daemon.cli("set", "k", "v", "--ttl", "1h")
@@ -253,7 +263,7 @@ def test_an_import_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon, t
 
 
 @pytest.mark.parametrize("until", [("--peers", "1"), ("--key", "k")], ids=["brief", "restamped"])
-def test_a_link_does_not_keep_a_wrong_step_from_being_undone(fleet, daemon, until):
+def test_a_peer_with_the_same_wrong_clock_moves_no_end(fleet, daemon, until):
     daemon.cli("set", "k", "v", "--ttl", "1h")
     before = daemon.json("get", "k")[0]["expires_ms"]
     set_clock(fleet, daemon, -2 * HOUR)

@@ -1,0 +1,39 @@
+"""`scuttled restamp`: give future-dated updates the present time."""
+
+import time
+
+from scuttled.cli.context import Settings
+from scuttled.cli.declaration import command, option
+from scuttled.util.units import format_duration
+
+
+@command("restamp")
+def restamp(
+    settings: Settings,
+    dry_run: bool = option("--dry-run", "Only show what would change."),
+    yes: bool = option("--yes", "Do not ask."),
+) -> None:
+    """Give updates from the future the present time.
+
+    Run it on each node whose status names it, and only if the clock is right: with a clock that is
+    behind, replaced and deleted values can return. It first shows the updates of each model. OWN
+    ones get the present time. Those of OTHERS are kept until any other value arrives. Drops, and
+    the deletions of other nodes, are DISCARDED.
+
+    Examples:
+        scuttled restamp --dry-run
+        scuttled restamp --yes
+    """
+    plan = settings.request("restamp", dry_run=True)
+    if not plan["ahead_ms"]:
+        settings.say("nothing to restamp: no update is from the future")
+        return
+    columns = "model own others discarded keys"
+    settings.show(plan["models"], {name.upper(): name for name in columns.split()}, columns)
+    if not dry_run:
+        now = time.strftime("%Y-%m-%d %H:%M %Z", time.localtime(plan["wall_ms"] / 1000))
+        ahead = format_duration(plan["ahead_ms"] / 1000)
+        settings.check_can_ask("restamp", yes=yes)
+        settings.confirm(f"if it is {now}, these are up to {ahead} ahead; restamp them", yes=yes)
+        settings.request("restamp")
+        settings.say("restamped")
