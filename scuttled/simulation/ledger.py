@@ -13,7 +13,11 @@ afterwards. When all members are linked, `Ledger.judge` demands:
 
 * all show the same;
 * each key shows the result of a write, and no safe write of that key is later;
-* the counter has each safe addition once, and each listener got each safe event once.
+* the counter has each safe addition once, and each listener got each safe event once;
+* no watch was reset only because another member restarted or joined.
+
+`Ledger.should_link` names the daemons that have to find each other without an operator, and
+`Ledger.judge_status` limits how long one may wait.
 
 EXCEPTIONS lists all that is allowed beyond this. The code cites them by name.
 """
@@ -36,6 +40,8 @@ EXCEPTIONS = {
     "clock": "A write made with a wrong clock can win, lose or expire as if it had been made at "
     "the time on that clock, or when the clock was corrected. If that clock was ahead, the "
     "machine's next writes count as made when a peer confirms its time.",
+    "shared clock": "Keys that it made expire early come back, unless all members shared the error "
+    "for a minute",
     "lead": "While a clock is ahead, writes of all machines can count as later by that much, up to "
     "`max_clock_skew`.",
     "npm": "npm peers keep keys that have expired or whose model was dropped. They can miss or "
@@ -46,6 +52,10 @@ EXCEPTIONS = {
 }
 TIE_S = 2.0
 UNSAVED_S = 2.0
+# A daemon is ready after 10 s if it has its cluster's state, and else after 35 s. Both have slack.
+READY_WITH_STATE_S = 12.0
+READY_S = 38.0
+UNSET_S = -30 * 365 * 86_400.0  # the error of a clock that shows a date before 2020
 ADDITIONS_MAX = 31  # powers of four that fit into a counter
 STORY_LINES_MAX = 40
 
@@ -54,6 +64,9 @@ KEYS = "no write is lost, no deleted value is back, no older value wins"
 SUM = "a counter is the sum of its additions"
 EVENTS = "each event is kept once, and each listener got it once"
 CONFIRMATIONS = "a daemon that has reached no other member confirms nothing"
+WATCHES = "a restart or a newcomer resets no watch elsewhere"
+LINKS = "daemons that can reach each other link without an operator"
+WAITS = "a wait ends, or status says what it is for"
 
 T = TypeVar("T")
 
@@ -71,6 +84,7 @@ class Write:
     ttl_s: float = inf
     asked_s: float = 0.0
     told_s: float = inf  # infinite until it is answered
+    error_s: float = 0.0  # of its member's wall clock
     # The writes of the same key that its member had when it was asked.
     past: frozenset["Write"] = frozenset()
     original: "Write | None" = None  # of an import: the write whose result was exported
@@ -90,6 +104,24 @@ class View(NamedTuple):
     events: Sequence[str] | None = None
 
 
+class Status(NamedTuple):
+    """What `status` says about the waits of a daemon."""
+
+    uptime_s: float
+    is_ready: bool
+    has_caught_up: bool
+    missing: str = ""  # what it lacks to catch up
+    problems: Sequence[str] = ()
+
+
+class Reset(NamedTuple):
+    """A `reset` that a watch got while its daemon ran."""
+
+    member: str
+    at_s: float
+    reason: str
+
+
 @dataclass(slots=True)
 class Holdings:
     """What is known to be on one member."""
@@ -97,6 +129,8 @@ class Holdings:
     # Its writes, each with the time from which it survives a kill.
     writes: dict[Write, float] = field(default_factory=dict)
     heard: list[str] | None = None  # the events that its listener got; None without a listener
+    # The daemons with which it has caught up, including itself. The times are as in `writes`.
+    known: dict[str, float] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -108,6 +142,7 @@ class WrongClock:
     since_s: float
     corrected_s: float = inf
     until_s: float = inf  # when all members were in step again
+    is_shared: bool = False  # all members had this error
 
 
 @dataclass(slots=True)
@@ -118,6 +153,8 @@ class Split:
     until_s: float = inf
     has_forgotten: bool = False  # `scuttled forget` was run
     outsiders: set[str] = field(default_factory=set)  # had not joined yet, or are programs
+    has_merged: bool = False  # a second cluster or a program brought deletions of its own
+    set_back: set[str] = field(default_factory=set)  # their state was replaced by an older one
 
 
 class Ledger:
@@ -146,6 +183,9 @@ class Ledger:
         self._by_key: defaultdict[str, list[Write]] = defaultdict(list)
         self._private: set[Write] = set()  # deletions before a first link, and what they deleted
         self._returned: set[Write] = set()  # only npm peers had them for a while
+        self._damaged: set[str] = set()  # they lost their database, and have not caught up since
+        self._resets: list[Reset] = []  # those since all members were last in step
+        self._in_step_s = 0.0
         self._clocks: list[WrongClock] = []
         self._splits: list[Split] = []
         self._story: list[tuple[float, str]] = []
@@ -155,6 +195,7 @@ class Ledger:
     def asked(self, write: Write) -> Write:
         """Record a request. Without `told` it may take effect, but need not."""
         write.asked_s = self._now()
+        write.error_s = sum(c.error_s for c in self._wrong_clocks(write) if c.corrected_s == inf)
         held = self.holdings[write.member].writes
         write.past = frozenset(other for other in self._by_key[write.key] if other in held)
         self.writes.append(write)
@@ -204,12 +245,21 @@ class Ledger:
         for write in shown:
             held.setdefault(write, self._now() + self._unsaved_s)
 
+    def synced(self, member: str, source: str) -> None:
+        """Record that `wait --synced` has ended on a member that is linked with `source`."""
+        for write in self.holdings[source].writes:
+            self.holdings[member].writes.setdefault(write, self._now() + self._unsaved_s)
+
     def listens(self, member: str) -> list[str]:
         """Return the list to which the listener of a member appends the events that it gets."""
         holdings = self.holdings[member]
         if holdings.heard is None:
             holdings.heard = []
         return holdings.heard
+
+    def watch_reset(self, member: str, reason: str) -> None:
+        """Record that a watch of the map had to discard its keys."""
+        self._resets.append(Reset(member, self._now(), reason))
 
     # --- what the operator did ---
 
@@ -218,7 +268,7 @@ class Ledger:
         self._story.append((self._now(), text))
 
     def copy(self, member: str, of: Literal["stopped", "running", "database"]) -> Holdings:
-        """Return what a copy of a member's disk holds. Assign it to `holdings` to put it back.
+        """Return what a copy of a member's disk holds. `set_back` restores it.
 
         The copy is `of` a stopped or a running machine, or of a database without its journal.
         """
@@ -226,14 +276,29 @@ class Ledger:
         ages_s = {"stopped": -inf, "running": 0, "database": self._unsaved_s}  # exception "unsaved"
         until_s = self._now() - ages_s[of]
         writes = {write: at_s for write, at_s in holdings.writes.items() if at_s <= until_s}
-        return Holdings(writes, None if holdings.heard is None else list(holdings.heard))
+        known = {name: at_s for name, at_s in holdings.known.items() if at_s <= until_s}
+        return Holdings(writes, None if holdings.heard is None else list(holdings.heard), known)
+
+    def set_back(self, member: str, copy: Holdings) -> None:
+        """Record that the state of a member was replaced by a copy."""
+        self.holdings[member] = copy
+        self.split()
+        self._splits[-1].set_back.add(member)
 
     def killed(self, member: str) -> None:
-        self.holdings[member].writes = self.copy(member, "running").writes
+        holdings, saved = self.holdings[member], self.copy(member, "running")
+        holdings.writes, holdings.known = saved.writes, saved.known
+
+    def damaged(self, member: str) -> None:
+        """Record that the database of a member is gone. It keeps its identity."""
+        self.holdings[member].writes, self.holdings[member].known = {}, {}
+        self._damaged.add(member)
 
     def lost(self, member: str) -> None:
-        """Record that the state of a member is gone for good."""
-        self.holdings[member].writes = {}
+        """Record that the state and the identity of a member are gone for good."""
+        self.holdings[member].writes, self.holdings[member].known = {}, {}
+        for holdings in self.holdings.values():
+            holdings.known.pop(member, None)
 
     def clock_set(self, member: str, error_s: float) -> None:
         """Record the error that the wall clock of a member has from now on."""
@@ -243,12 +308,20 @@ class Ledger:
         if error_s:
             self._clocks.append(WrongClock(member, error_s, self._now()))
 
-    def split(self, *, outsiders: Collection[str] = (), forgotten: bool = False) -> None:
+    def clocks_shared(self) -> None:
+        """Record that the wrong clocks are those of all members that count each other."""
+        for clock in self._clocks:
+            clock.is_shared |= clock.corrected_s == inf
+
+    def split(
+        self, *, outsiders: Collection[str] = (), forgotten: bool = False, merged: bool = False
+    ) -> None:
         """Record that not all members are linked, from now until `whole`."""
         if not self._splits or self._splits[-1].until_s < inf:
             self._splits.append(Split(self._now()))
         self._splits[-1].outsiders.update(outsiders)
         self._splits[-1].has_forgotten |= forgotten
+        self._splits[-1].has_merged |= merged
 
     def whole(self) -> None:
         """Record that all members are linked."""
@@ -259,6 +332,15 @@ class Ledger:
         """Record that all clocks are right, and that no member reports writes from the future."""
         for clock in self._clocks:
             clock.until_s = min(clock.until_s, self._now())
+        self._in_step_s = self._now()
+        self._resets.clear()
+
+    def caught_up(self, daemons: Collection[str]) -> None:
+        """Record that these daemons are linked, and say that they have caught up."""
+        for daemon in daemons:
+            for other in daemons:
+                self.holdings[daemon].known.setdefault(other, self._now() + self._unsaved_s)
+        self._damaged.difference_update(daemons)
 
     # --- the order of writes ---
 
@@ -302,11 +384,23 @@ class Ledger:
     def _ends_s(self, write: Write) -> tuple[float, float]:
         """Return the earliest and the latest time at which the TTL of a write ends."""
         write = write.original or write
-        errors = [0.0, *(clock.error_s for clock in self._wrong_clocks(write))]  # exception "clock"
-        return write.asked_s + write.ttl_s + min(errors), write.told_s + write.ttl_s + max(errors)
+        first_s, last_s = write.asked_s + write.ttl_s, write.told_s + write.ttl_s
+        # Exception "clock": the end is a date by the writer's clock. It stays, unless it is before
+        # 2020, or that clock has reached it.
+        errors = [write.error_s]
+        if write.error_s <= UNSET_S or any(
+            clock.error_s > 0 and first_s <= clock.until_s for clock in self._wrong_clocks(write)
+        ):
+            errors.append(0.0)
+        return first_s + min(errors), last_s + max(errors)
 
     def _may_have_expired(self, write: Write) -> bool:
-        return self._ends_s(write)[0] <= self._now()
+        shared = [  # exception "shared clock"
+            min(clock.until_s, self._now()) + clock.error_s
+            for clock in self._clocks
+            if clock.is_shared and write.asked_s <= clock.until_s
+        ]
+        return self._ends_s(write)[0] <= max([self._now(), *shared])
 
     def _may_outlive(self, write: Write, removal: Write) -> bool:
         """Return True if the exception "apart" lets `write` outlive a later deletion or TTL."""
@@ -318,10 +412,13 @@ class Ledger:
             if {write.member, removal.member} & split.outsiders:
                 if removal.asked_s > split.since_s - TIE_S:
                     return True
-            is_long = min(split.until_s, self._now()) - split.since_s > self._forget_after_s
-            if (is_long or split.has_forgotten) and write.asked_s > split.since_s - TIE_S:
+            if self._may_have_forgotten(split) and write.asked_s > split.since_s - TIE_S:
                 return True
         return False
+
+    def _may_have_forgotten(self, split: Split) -> bool:
+        duration_s = min(split.until_s, self._now()) - split.since_s
+        return split.has_forgotten or duration_s > self._forget_after_s
 
     # --- the verdict ---
 
@@ -339,6 +436,9 @@ class Ledger:
                 yield from self._judge_key(key, views, safe, compares=compares)
         yield from self._judge_counter(views, safe)
         yield from self._judge_events(views, safe)
+        for reset in self._resets:
+            if not self._may_reset(reset.member):
+                yield f"a watch was reset on {reset.member} at {reset.at_s:.2f} s: {reset.reason}"
 
     def _judge_key(
         self, key: str, views: Mapping[str, View], safe: set[Write], *, compares: bool
@@ -475,6 +575,46 @@ class Ledger:
         contents = _group({member: " ".join(sorted(events)) for member, events in kept.items()})
         if len(contents) > 1:
             yield f"members differ: the events are {_describe(contents)}"
+
+    def _may_reset(self, member: str) -> bool:
+        """Return True if more has happened since the last verdict than restarts and newcomers."""
+        since_s = self._in_step_s - TIE_S  # the last verdict may not have waited for a reset
+        return (
+            any(
+                write.verb == "drop" and write.asked_s >= since_s and write not in self._private
+                for write in self.writes
+            )
+            or any(clock.until_s >= since_s for clock in self._clocks)
+            or any(
+                member in split.outsiders | split.set_back
+                or split.has_merged
+                or self._may_have_forgotten(split)
+                for split in self._splits
+                if split.until_s >= since_s
+            )
+        )
+
+    # --- links and waits ---
+
+    def has_state(self, daemon: str) -> bool:
+        """Return True if a daemon has caught up once, and has not lost that state."""
+        return daemon in self.holdings[daemon].known
+
+    def should_link(self, one: str, other: str) -> bool:
+        """Return True if one of two daemons knows the other, however long they were apart."""
+        return other in self.holdings[one].known or one in self.holdings[other].known
+
+    def judge_status(self, daemon: str, status: Status) -> Iterator[str]:
+        """Yield what is wrong with the waits of a daemon that receives no data."""
+        if not (status.has_caught_up or status.missing):
+            yield f"{daemon} has not caught up, and does not say what it waits for"
+        limit_s = READY_WITH_STATE_S if self.has_state(daemon) else READY_S
+        if status.is_ready or status.uptime_s < limit_s:
+            return
+        if daemon not in self._damaged:
+            yield f"{daemon} is not ready {status.uptime_s:.0f} s after its start: {status.missing}"
+        elif not status.problems:
+            yield f"{daemon} waits for its lost state, but reports no problem"
 
     def story(self) -> str:
         """Return the last things that the operator did, one in each line."""

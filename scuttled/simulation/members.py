@@ -7,7 +7,7 @@ virtual (site.py) or consists of real processes (tests/support/real_site.py).
 import json
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -28,7 +28,7 @@ from scuttled.errors import Refused
 from scuttled.library.persistence import StateDirectory
 from scuttled.library.replicate import replicate
 from scuttled.simulation.history import Violation
-from scuttled.simulation.ledger import View, Write
+from scuttled.simulation.ledger import Status, View, Write
 from scuttled.simulation.workload import ControlClient, Disconnected
 
 MAP, COUNTER, EVENTS = "conf", "hits", "events"
@@ -46,7 +46,7 @@ class Settings(NamedTuple):
     npm: bool  # whether they accept npm peers
     folds: bool  # whether they fold their clocks as soon as possible
     compares: bool  # whether they compare their content in the background
-    keep_deleted_s: float = 1.0
+    keep_deleted_s: float
     max_clock_skew_s: float = 5.0
 
 
@@ -54,6 +54,7 @@ class Site(Protocol):
     """Machines and the network between them. A machine exists once its name is used."""
 
     unsaved_s: float  # how long its daemons may take to save what they show
+    chooses_links: bool  # whether its daemons can dial members that are not configured
 
     def directory(self, name: str) -> Path:
         """Return the state directory of a machine."""
@@ -128,6 +129,7 @@ class DaemonMember(Member):
         super().__init__(site, name)
         self.memory = memory
         self.cursor = ""  # the content of its listener's cursor file
+        self.peers: set[str] = set()  # the machines that it was told to dial since its start
         self._client: ControlClient
         self._streams: list[trio.abc.Stream] = []
         self._listening = trio.CancelScope()
@@ -164,6 +166,19 @@ class DaemonMember(Member):
                         heard.append(row[4].decode())
                     self.cursor = row[7]
 
+    async def watch(self, nursery: trio.Nursery, on_reset: Callable[[str], None]) -> None:
+        """Watch the map until `disconnect`, and pass the reason of each reset to `on_reset`."""
+
+        async def follow(client: ControlClient) -> None:
+            with suppress(Disconnected):
+                await client.send("watch", model=MAP, snapshot=True, durable=True)
+                while True:
+                    for row in self._checked("watch", await client.receive()).get("rows", ()):
+                        if row[0] == "reset":
+                            on_reset(row[4].decode())
+
+        nursery.start_soon(follow, await self._open())
+
     def _checked(self, op: str, message: protocol.Message) -> protocol.Message:
         if "error" in message:
             raise Violation(f"{self} refused `{op}`: {message['error']['message']}")
@@ -178,6 +193,14 @@ class DaemonMember(Member):
     async def ask(self, op: str, **fields: Any) -> Any:
         """Return the answer to a request. An error is a violation."""
         return self._checked(op, await self.request(op, **fields))["ok"]
+
+    async def status(self) -> Status:
+        fields = await self.ask("status")
+        # In earlier releases, a daemon is ready when it has caught up, or at once.
+        has_caught_up = fields.get("caught_up", True)
+        is_ready = fields.get("ready", has_caught_up)
+        missing = fields.get("catch_up", {}).get("missing", "")
+        return Status(fields["uptime_s"], is_ready, has_caught_up, missing, fields["problems"])
 
     async def call(self, model: str, operation: str, *args: object) -> Any:
         return (await self.ask("call", model=model, operation=operation, args=args))["result"]

@@ -205,6 +205,7 @@ class VirtualSite:
     """The `Site` of a simulation."""
 
     unsaved_s = UNSAVED_S
+    chooses_links = True
 
     def __init__(
         self, world: World, directory: Path, nursery: trio.Nursery, run_command: RunCommand

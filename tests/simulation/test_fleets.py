@@ -20,16 +20,35 @@ def run(seed, names=""):
     return run_fleet(seed, named_scenarios(names.split()), run_command)
 
 
-@pytest.mark.parametrize("story", scenarios.STORIES)
+# Faults of the product that are not mended yet: names of stories, and keys of KEPT.
+OPEN = {
+    "outage",
+    "stranded",
+    "a daemon with all its data was not ready while a peer was off",
+    "nodes that had forgotten each other never linked again",
+    "the same, without disks",
+    "the survivor of a pair kept a drop from its replacement",
+    "the restart of a peer without a disk reset a watch",
+    "a daemon with a damaged database said that it had caught up",
+    "a restamp undid a deletion that was made with the right time",
+}
+
+
+def cases(names):
+    fails = pytest.mark.xfail(strict=True)
+    return [pytest.param(name, marks=fails if name in OPEN else ()) for name in names]
+
+
+@pytest.mark.parametrize("story", cases(scenarios.STORIES))
 def test_a_fleet_loses_nothing(story):
-    outcome = run(1, f"{story} deleting ttl folds unchecked")
+    outcome = run(1, f"{story} deleting ttl folds unchecked watching unattended")
     assert not outcome.violation, outcome.violation
     assert outcome.counts[story]
 
 
 def test_a_seed_gives_the_same_trace_again():
     """In this run, clients ask for `status`, which describes the real process."""
-    assert run(21).trace == run(21).trace
+    assert run(21, "npm leap deleting ttl").trace == run(21, "npm leap deleting ttl").trace
 
 
 # Runs that once failed. Release 2936c790 fails the first three.
@@ -37,29 +56,61 @@ KEPT = {
     "a RESET replaces a state": (10, "newcomer retire"),
     "a step of the clock writes data again": (4, "step deleting ttl"),
     "a source is used twice": (1, "database"),
-    "restored events were skipped": (106, ""),
-    "a restored event ran twice": (307, ""),
-    "two npm peers emitted at the same time": (147, ""),
-    "a program that was never linked deleted a key of another member": (77, ""),
+    "restored events were skipped": (106, "newcomer resume backup ttl"),
+    "a restored event ran twice": (307, "leap backup deleting ttl folds"),
+    "two npm peers emitted at the same time": (147, "npm snapshot ttl"),
+    "a program that was never linked deleted a key of another member": (
+        77,
+        "merge program deleting folds unchecked",
+    ),
     "a lease that a clock had hidden stayed hidden": (25, "leap deleting ttl"),
-    "an event of an npm peer ran again after an import": (38, ""),
-    "an npm peer missed an imported event": (244, ""),
-    "a newcomer with an npm bridge kept its deletions": (2522, ""),
-    "a write outlived a deletion on all members but a program": (2512, ""),
-    "the operator dropped a model twice": (2555, ""),
-    "an npm peer got an update that waited to be restamped": (517, ""),
-    "a lease was set before the daemon had noticed a step of its clock": (2872, ""),
-    "an event was hidden before the daemon had noticed a step of its clock": (2958, ""),
-    "the simulated npm peer broke ties in another way than npm": (1919, ""),
-    "an event of an npm peer came while the daemon's clock was behind": (2160, ""),
-    "a lease that all daemons had lost returned from an npm peer": (4566, ""),
-    "all machines that knew the cluster retired before they met the new ones": (3674, ""),
-    "the same, with one new machine": (2237, ""),
-    "an event with a moved end ran again while the cursor's fold was unknown": (4740, ""),
+    "an event of an npm peer ran again after an import": (
+        38,
+        "npm leap backup deleting ttl folds unchecked",
+    ),
+    "an npm peer missed an imported event": (244, "npm database backup deleting ttl unchecked"),
+    "a newcomer with an npm bridge kept its deletions": (2522, "newcomer npm ttl unchecked"),
+    "a write outlived a deletion on all members but a program": (2512, "program deleting folds"),
+    "the operator dropped a model twice": (2555, "newcomer snapshot deleting folds"),
+    "an npm peer got an update that waited to be restamped": (517, "npm step leap"),
+    "a lease was set before the daemon had noticed a step of its clock": (2872, "leap ttl"),
+    "an event was hidden before the daemon had noticed a step of its clock": (
+        2958,
+        "retire leap deleting ttl folds unchecked",
+    ),
+    "the simulated npm peer broke ties in another way than npm": (1919, "retire npm deleting ttl"),
+    "an event of an npm peer came while the daemon's clock was behind": (2160, "npm leap deleting"),
+    "a lease that all daemons had lost returned from an npm peer": (
+        4566,
+        "npm snapshot database ttl folds unchecked",
+    ),
+    "all machines that knew the cluster retired before they met the new ones": (
+        3674,
+        "retire deleting ttl folds",
+    ),
+    "the same, with one new machine": (2237, "retire deleting ttl unchecked"),
+    "an event with a moved end ran again while the cursor's fold was unknown": (
+        4740,
+        "database leap deleting ttl folds unchecked",
+    ),
+    # Release ba39e773 fails these.
+    "a daemon with all its data was not ready while a peer was off": (1, "outage"),
+    "an old date on all machines ended leases": (3, "past ttl"),
+    "an old date on several machines undid a deletion": (8, "past deleting"),
+    "nodes that had forgotten each other never linked again": (1, "stranded"),
+    "the same, without disks": (2, "stranded"),
+    "the survivor of a pair kept a drop from its replacement": (1, "replacement"),
+    "the restart of a peer without a disk reset a watch": (1, "diskless watching"),
+    "a daemon with a damaged database said that it had caught up": (2, "damage"),
+    # Found since.
+    "a restamp undid a deletion that was made with the right time": (
+        14,
+        "apart future deleting ttl",
+    ),
 }
 
 
-@pytest.mark.parametrize("fault", KEPT)
+@pytest.mark.parametrize("fault", cases(KEPT))
 def test_an_earlier_fault_stays_mended(fault):
     outcome = run(*KEPT[fault])
     assert not outcome.violation, outcome.violation

@@ -36,6 +36,7 @@ class RealSite:
     """`executable(name)` returns the `scuttled` that a machine has."""
 
     unsaved_s = PATIENCE_S  # a busy machine may be slow to save
+    chooses_links = False  # such links would bypass the relays
 
     def __init__(self, directory, sockets, nursery, executable):
         self._directory = directory
@@ -79,7 +80,7 @@ class RealSite:
 
     async def start(self, name, settings, peers, *, memory):
         args = ["serve", "--name", name, "--listen", f"127.0.0.1:{self._port(name)}"]
-        args += ["--links", "configured"]  # other links would bypass the relays
+        args += ["--links", "configured"]
         args += ["--memory"] if memory else ["--data", str(self.directory(name))]
         for peer in peers:
             args += ["--peers", self.address(name, peer)]

@@ -40,6 +40,14 @@ def test_a_fleet_loses_nothing_in_its_life(tmp_path):
     live(tmp_path, 1, "newcomer retire apart snapshot database step deleting ttl")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "incident", ["outage", "past", "future", "replacement", "diskless", "damage"]
+)
+def test_a_fleet_survives_an_incident(tmp_path, incident):
+    live(tmp_path, 1, f"{incident} deleting watching")
+
+
 # --- together with earlier releases ---
 
 

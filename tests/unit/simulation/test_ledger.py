@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from scuttled.simulation.ledger import Ledger, View, Write
+from scuttled.simulation.ledger import UNSET_S, Ledger, Status, View, Write
 
 FORGET_AFTER_S = 100
 SKEW_S = 5
@@ -166,7 +166,7 @@ def test_a_snapshot_loses_only_writes_that_have_not_spread(fleet, has_spread):
     snapshot = fleet.copy("a", "stopped")
     fleet.do("a", "set", "new")
     fleet.shows("b", "new" if has_spread else "old")
-    fleet.holdings["a"] = snapshot
+    fleet.set_back("a", snapshot)
     assert fleet.accepts("old") != has_spread
 
 
@@ -290,6 +290,137 @@ def test_a_wrong_clock_may_end_only_the_ttls_that_were_set_with_it(fleet, writer
     fleet.clock_set("a", -YEAR_S)
     fleet.do(writer, "set", "one", ttl_s=3600)
     assert fleet.accepts(None) == (writer == "a")
+
+
+@pytest.mark.parametrize(
+    ("error_s", "ttl_s", "value", "is_right"),
+    [
+        (-YEAR_S, 3600, "one", False),
+        (UNSET_S, 3600, "one", True),
+        (YEAR_S, 5, "one", True),
+        (YEAR_S, 5, None, False),
+    ],
+)
+def test_the_end_of_a_ttl_may_move_only_from_before_2020(fleet, error_s, ttl_s, value, is_right):
+    fleet.clock_set("a", error_s)
+    fleet.do("a", "set", "one", ttl_s=ttl_s)
+    fleet.clock_set("a", 0)
+    fleet.in_step()
+    assert fleet.accepts(value) == is_right
+
+
+@pytest.mark.parametrize(
+    ("is_shared", "ttl_s", "may_end"),
+    [(True, 1800, True), (False, 1800, False), (True, 9000, False)],
+)
+def test_only_a_clock_that_all_share_may_end_a_ttl_early(fleet, is_shared, ttl_s, may_end):
+    fleet.do("a", "set", "one", ttl_s=ttl_s)
+    fleet.clock_set("a", 3600)
+    if is_shared:
+        fleet.clocks_shared()
+    fleet.clock_set("a", 0)
+    assert fleet.accepts(None) == may_end
+
+
+# --- watches ---
+
+
+def reset_after(fleet, event):
+    """Return the verdict if a watch on a is reset after `event` was applied to the fleet."""
+    fleet.now_s += 10
+    event(fleet)
+    fleet.watch_reset("a", "gap")
+    fleet.whole()
+    return fleet.verdict(None)
+
+
+HARMLESS = {
+    "a restart": lambda fleet: fleet.split(),
+    "a newcomer": lambda fleet: fleet.split(outsiders=["b"]),
+    "a newcomer's drop": lambda fleet: fleet.do("b", "drop", after_s=0, never_linked=True),
+    "a snapshot elsewhere": lambda fleet: fleet.set_back("b", fleet.copy("b", "stopped")),
+}
+RESETTING = {
+    "a drop": lambda fleet: fleet.do("b", "drop"),
+    "its own join": lambda fleet: fleet.split(outsiders=["a"]),
+    "its own snapshot": lambda fleet: fleet.set_back("a", fleet.copy("a", "stopped")),
+    "a forgotten member": lambda fleet: fleet.split(forgotten=True),
+    "a merge": lambda fleet: fleet.split(merged=True),
+    "a wrong clock": lambda fleet: fleet.clock_set("b", 3600),
+}
+
+
+@pytest.mark.parametrize("event", HARMLESS)
+def test_a_watch_must_survive(fleet, event):
+    assert reset_after(fleet, HARMLESS[event]) == "a watch was reset on a at 10.00 s: gap"
+
+
+@pytest.mark.parametrize("event", RESETTING)
+def test_a_watch_may_be_reset_by(fleet, event):
+    assert reset_after(fleet, RESETTING[event]) == ""
+
+
+@pytest.mark.parametrize("event", RESETTING)
+def test_what_is_over_explains_no_reset(fleet, event):
+    reset_after(fleet, RESETTING[event])
+    fleet.in_step()
+    fleet.now_s += 10
+    fleet.in_step()
+    assert reset_after(fleet, HARMLESS["a restart"]).startswith("a watch was reset")
+
+
+# --- links and waits ---
+
+
+def test_only_daemons_that_have_met_should_link(fleet):
+    fleet.caught_up("ab")
+    assert [fleet.should_link("a", other) for other in "bc"] == [True, False]
+
+
+@pytest.mark.parametrize(("loss", "should_link"), [("damaged", True), ("lost", False)])
+def test_a_daemon_should_be_found_as_long_as_it_keeps_its_identity(fleet, loss, should_link):
+    fleet.caught_up("ab")
+    getattr(fleet, loss)("a")
+    assert fleet.should_link("a", "b") == should_link
+
+
+@pytest.mark.parametrize(("after_s", "has_state"), [(1, False), (3, True)])
+def test_a_kill_may_lose_that_a_daemon_has_just_caught_up(fleet, after_s, has_state):
+    fleet.caught_up("ab")
+    fleet.now_s += after_s
+    fleet.killed("a")
+    assert fleet.has_state("a") == has_state
+
+
+def waiting(fleet, uptime_s, missing="b is down", problems=()):
+    return next(fleet.judge_status("a", Status(uptime_s, False, False, missing, problems)), "")
+
+
+@pytest.mark.parametrize(
+    ("has_state", "uptime_s", "may_wait"),
+    [(True, 10, True), (True, 15, False), (False, 35, True), (False, 40, False)],
+)
+def test_a_daemon_is_ready_after_a_bounded_time(fleet, has_state, uptime_s, may_wait):
+    if has_state:
+        fleet.caught_up("ab")
+    assert (waiting(fleet, uptime_s) == "") == may_wait
+
+
+def test_a_daemon_has_to_say_what_it_waits_for(fleet):
+    assert waiting(fleet, 1, missing="").endswith("does not say what it waits for")
+
+
+@pytest.mark.parametrize("problems", [["no other node is linked"], []])
+def test_a_daemon_may_wait_for_its_lost_state_if_it_reports_a_problem(fleet, problems):
+    fleet.damaged("a")
+    assert (waiting(fleet, 3600, problems=problems) == "") == bool(problems)
+
+
+def test_a_drop_is_safe_on_a_member_that_has_waited_for_its_writer(fleet):
+    fleet.do("b", "set", "one")
+    fleet.do("retired", "drop")
+    fleet.synced("a", "retired")
+    assert fleet.verdict("one").startswith("a deleted value is back")
 
 
 # --- counters and events ---
