@@ -30,7 +30,7 @@ from weakref import WeakSet
 from scuttled.api.protocol import GREETING, Fields, Row
 from scuttled.api.rows import StreamPart
 from scuttled.api.services import Instance
-from scuttled.api.verbs import in_parts, instances, listed, loads, set_fields, unpacked
+from scuttled.api.verbs import in_parts, instances, listed, loads, set_fields, unpacked, written
 from scuttled.api.watching import KeyChange, KeyWatch, Reconnection
 from scuttled.client.client import TIMEOUT_S, paths_to_try
 from scuttled.client.connection import BACKLOG_PAUSE_S, Connection, connect, timed_out, unreachable
@@ -216,8 +216,18 @@ class SharedConnection(Connection):
     async def wait_for_message(self, number: int, timeout_s: float | None) -> None:
         """Wait until a message for a request has arrived.
 
-        Raises TimedOut after `timeout_s`, or the reason why the connection ended.
+        Raises TimedOut after `timeout_s`, unless the daemon has said meanwhile that it holds a
+        request on purpose. Raises the reason if the connection ends.
         """
+        while not self.conversation.has_unread(number):
+            keep_alives = self.conversation.keep_alives
+            try:
+                await self._wait_once(number, timeout_s)
+            except TimeoutError:
+                if self.conversation.keep_alives == keep_alives:
+                    raise timed_out(timeout_s) from None
+
+    async def _wait_once(self, number: int, timeout_s: float | None) -> None:
         try:
             async with self._waiting.deadline(timeout_s):
                 while not self.conversation.has_unread(number):
@@ -229,8 +239,6 @@ class SharedConnection(Connection):
                         await event.wait()
                     else:
                         await self._await_socket()
-        except TimeoutError:
-            raise timed_out(timeout_s) from None
         finally:
             event = self._waiters.pop(number, None)
             if event is not None:
@@ -370,13 +378,13 @@ class Client:
         if `if_absent` or `if_rev` do not hold. These conditions are checked on this node only.
         """
         fields = set_fields(key, value, model, ttl, if_absent, if_rev)
-        rev: str = (await self.request("set", **fields))["rev"]
+        rev: str = written(await self.request("set", **fields))["rev"]
         return rev
 
     async def set_many(self, mapping: Mapping[str, object], *, model: str = "default") -> None:
         """Set many keys in batches. After an error, earlier batches remain written."""
         for op, fields in loads(mapping, model):
-            await self.request(op, **fields)
+            written(await self.request(op, **fields))
 
     async def get(self, key: str, default: Any = None, *, model: str = "default") -> Any:
         """Return the value of a key in its original type, or `default` if it does not exist."""

@@ -32,6 +32,7 @@ FRAME_BYTES_MAX = 4 << 20  # far above the largest value, so that one too large 
 DEPTH_MAX = 200  # levels of nested lists and maps in a request
 TOO_DEEP = f"request is nested too deeply (at most {DEPTH_MAX} levels)"
 STREAMS_MAX = 64  # per connection; the same limit applies to waiting requests
+KEEP_ALIVE = -1  # the id of an empty frame: see `Conversation.keep_alives`
 WAIT_MS_MAX = 7 * 86_400_000  # the longest wait for other nodes that a request may ask for
 JOIN_MS_MAX = 3_600_000  # the same for `join`
 
@@ -127,7 +128,11 @@ def _decode(body: bytes) -> Message:
 
 # --- the client side of a connection ---
 
-GREETING: Fields = {"protocol": list(VERSIONS), "client": f"scuttled/{__version__}"}
+GREETING: Fields = {
+    "protocol": list(VERSIONS),
+    "client": f"scuttled/{__version__}",
+    "keep_alive": True,
+}
 
 _HELLO = 0  # the number of the greeting, whose reply becomes `daemon`
 _WRITES = frozenset(("set", "del", "load", "call", "emit"))  # may be delayed by flow control
@@ -146,6 +151,8 @@ class Conversation:
         self.outgoing = bytearray(encode({"id": _HELLO, "op": "hello", **GREETING}))
         """Data that is not sent yet. The caller deletes from it what it has sent. It must send all
         of it, or close the connection."""
+        self.keep_alives = 0
+        """Number of frames by which the daemon has shown that it holds a request on purpose."""
         self._encode = FrameEncoder().encode
         self._frames = ControlFrames()
         self._unread: dict[int, list[Message]] = {}  # messages of each open request
@@ -228,6 +235,8 @@ class Conversation:
             if type(number) is int and (messages := unread.get(number)) is not None:
                 messages.append(message)
                 numbers.append(number)
+            elif number == KEEP_ALIVE:
+                self.keep_alives += 1
             elif number is None or number == _HELLO:
                 self._handle(message)
         return numbers

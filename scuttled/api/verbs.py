@@ -92,6 +92,15 @@ def set_fields(
     return fields
 
 
+def written(answer: Fields) -> Fields:
+    """Return the answer to a write. Log its warning if the daemon has not caught up."""
+    if "standing" in answer:
+        import logging  # slow to import
+
+        logging.getLogger("scuttled.client").warning("scuttled: %s", answer["warning"])
+    return answer
+
+
 def loads(mapping: Mapping[str, object], model: str) -> Iterator[Request]:
     """Yield `load` requests that set all keys of a mapping."""
     return batched((model, key, *packed(value), None) for key, value in mapping.items())

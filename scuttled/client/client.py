@@ -268,7 +268,7 @@ class Client:
         if `if_absent` or `if_rev` do not hold. These conditions are checked on this node only.
         """
         fields = verbs.set_fields(key, value, model, ttl, if_absent, if_rev)
-        rev: str = self.request("set", **fields)["rev"]
+        rev: str = verbs.written(self.request("set", **fields))["rev"]
         return rev
 
     def set_many(self, mapping: Mapping[str, object], *, model: str = "default") -> None:
@@ -277,8 +277,8 @@ class Client:
         They are written in batches of some hundred. After an error, earlier batches remain written.
         """
         with self._locked_connection():
-            for _ in self.pipeline(verbs.loads(mapping, model), window=BATCHES):
-                pass
+            for answer in self.pipeline(verbs.loads(mapping, model), window=BATCHES):
+                verbs.written(answer)
 
     def get(self, key: str, default: "Any" = None, *, model: str = "default") -> "Any":
         """Return the value of a key in its original type, or `default` if it does not exist."""

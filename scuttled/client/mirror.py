@@ -14,11 +14,11 @@ bytes and sleep, in a thread (`mirror_thread`) or a task (`scuttled.aio`):
 
 The feed asks for the daemon's status regularly. The answer decides how it treats the keys:
 
-    the daemon                                  the mirror
-    has caught up                               loads all keys, and follows them
-    has not, and the mirror is new              waits for PATIENCE_S, then does the same
-    has not, after a restart                    keeps its keys; after PATIENCE_S it shows later
-                                                writes, too
+    the daemon (api/standing)                   the mirror
+    is ready                                    loads all keys, and follows them
+    is not, and the mirror is new               waits for PATIENCE_S, then does the same
+    is not after a restart, or has lost         keeps its keys; after PATIENCE_S it shows later
+    its cluster's state                         writes, too
 
 The keys are loaded again once the daemon has caught up. A watch that was running by then might not
 have sent all of them yet.
@@ -29,17 +29,16 @@ from enum import Enum, auto
 from typing import Any
 
 from scuttled.api.json_form import revision
-from scuttled.api.limits import REDIAL_S
 from scuttled.api.patterns import at_least, prefix_of
-from scuttled.api.protocol import Conversation, Fields
+from scuttled.api.protocol import Conversation, Fields, Row
 from scuttled.api.rows import ChangeRow
+from scuttled.api.standing import Readiness
 from scuttled.api.verbs import unpacked
 from scuttled.api.watching import StreamEnded
 from scuttled.errors import ScuttledError, TimedOut, UsageError
 from scuttled.util.backoff import Backoff
 
 PATIENCE_S = 5.0  # for a daemon to catch up, before the mirror uses it as it is
-SETTLE_S = 10.0  # after its first link, a daemon that can't tell counts as caught up
 
 # Pauses between two requests for the status, which take the daemon about a millisecond each.
 WAITING_POLL_S = 0.1
@@ -125,54 +124,6 @@ class Mirror(Mapping[str, Any]):
         return f"<Mirror of {self._feed.prefix!r}, {self.problem or 'current'}: {self.copy()!r}>"
 
 
-class _Readiness:
-    """Whether the daemon of one connection has caught up with its cluster.
-
-    Two kinds of daemons can't tell: those of earlier releases, and one that has lost its state and
-    believes that it is alone, although other machines may be about to dial it. They have caught up
-    once they are linked, and either synced or linked for SETTLE_S. (A daemon is never synced while
-    one of its configured peers is down.)
-    """
-
-    def __init__(self) -> None:
-        self.missing = ""  # why the daemon has not caught up; "" if it has
-        self.may_be_synced = False  # True if `wait --synced` would decide it
-        self._is_unverified = True  # False once the daemon's own answer counts
-        self._linked_s: float | None = None  # its uptime when it was first seen with a link
-
-    def judge(self, status: Fields, *, is_replaced: bool) -> None:
-        """Evaluate a status. `is_replaced`: the mirror's keys are from a node with another id."""
-        tells = "catch_up" in status
-        if not self.missing and status["uptime_s"] >= REDIAL_S:
-            self._linked_s = 0.0 if status["peers_up"] else None  # it has had its link for long
-        self.missing = status["catch_up"]["missing"] if tells else ""
-        self.may_be_synced = False
-        may_be_dialled = is_replaced and status["uptime_s"] < REDIAL_S
-        has_members = status["members"] > 1
-        lacks_peer = not tells and status["peers_configured"] > status["peers_up"]
-        # A link comes before the members that it brings. But it may also be that of a program.
-        is_linked = status["peers_up"] and (has_members or not (lacks_peer or may_be_dialled))
-        if self.missing or not self._is_unverified or (tells and not may_be_dialled):
-            self._is_unverified = False
-        elif is_linked:
-            if self._linked_s is None:
-                self._linked_s = status["uptime_s"]
-            self._is_unverified = self.may_be_synced = (
-                status["uptime_s"] < self._linked_s + SETTLE_S
-            )
-            self.missing = "it is not synced yet" if self._is_unverified else ""
-        elif has_members or lacks_peer:
-            self.missing = "no other machine is linked"
-        elif may_be_dialled:
-            self.missing = "it is new, and other machines may be about to dial it"
-        else:
-            self._is_unverified = False
-
-    def note_synced(self) -> None:
-        self.missing = ""
-        self._is_unverified = False
-
-
 def _is_cut_off(status: Fields) -> bool:
     """Return True if a daemon reaches no other member, although some may be running."""
     up = status.get("members_up", 1 + status["peers_up"])  # the first release has neither field
@@ -210,6 +161,7 @@ class MirrorFeed:
         self._loaded_from: tuple[str, int] | None = None
         # The time of the latest write that the mirror has seen. It is frozen while KEEPING.
         self._latest_ms = 0
+        self._had_state = False  # `values` is from a daemon that held its cluster's state
         self.begin(Conversation())
 
     @property
@@ -220,12 +172,11 @@ class MirrorFeed:
     def begin(self, conversation: Conversation) -> None:
         """Start again with a new connection."""
         self._talk = conversation
-        self._readiness = _Readiness()
+        self._missing = ""  # why the daemon has not caught up, according to the last status
         self._mode = _Mode.WAITING
         self._status: Fields = {}  # the last one
         self._first_uptime_s: float | None = None  # of the first one
-        # The open `status` or `wait`, with its number. There is at most one.
-        self._question: tuple[str, int] | None = None
+        self._question: int | None = None  # the number of the open `status`
         # While a question is open, the end of the time for an answer. Else when the next is due.
         self._due_s = float("-inf")
         self._watch: int | None = None  # its number; None while WAITING
@@ -252,11 +203,14 @@ class MirrorFeed:
                 self._apply(ChangeRow.of(row))
             if self._question is not None:  # the answer may be behind many rows
                 self._due_s = now_s + self.timeout_s
+            elif not self._had_state and any(map(self._is_from_peer, part.rows)):
+                self._due_s = min(self._due_s, now_s + WAITING_POLL_S)  # it may have a cluster now
         if self._question is None:
             if now_s >= self._due_s:
-                self._ask("status", {}, now_s)
-        elif self._talk.has_unread(self._question[1]):
-            self._take_answer(*self._question, now_s)
+                self._question = self._talk.ask("status", {})
+                self._due_s = now_s + self.timeout_s
+        elif self._talk.has_unread(self._question):
+            self._take_status(self._talk.answer(self._question) or {}, now_s)
         elif now_s >= self._due_s:
             message = f"daemon does not answer: no data in {self.timeout_s:g} s"
             raise TimedOut(message, hint="scuttled doctor")
@@ -264,39 +218,33 @@ class MirrorFeed:
             self.problem = self._find_problem()
         return self._due_s - now_s
 
+    def _is_from_peer(self, row: Row) -> bool:
+        return not ChangeRow.of(row).rev.partition(".")[2].startswith(self._status["node"])
+
     def _find_problem(self) -> str:
-        if self._readiness.missing:
-            return f"the daemon has not caught up: {self._readiness.missing}"
+        if self._missing:
+            return f"the daemon has not caught up: {self._missing}"
         if self._mode is not _Mode.CAUGHT_UP or self._loading is not None:
             return LOADING
         return "the daemon reaches no other machine" if _is_cut_off(self._status) else ""
 
     # --- the status ---
 
-    def _ask(self, op: str, fields: Fields, now_s: float) -> None:
-        self._question = op, self._talk.ask(op, fields)
-        self._due_s = now_s + self.timeout_s
+    def _take_status(self, status: Fields, now_s: float) -> None:
+        self._question, self._status = None, status
+        readiness = Readiness.of(status)
+        objection = readiness.objection(had_state=self._had_state)
+        self._missing = objection or readiness.missing
+        self._had_state |= readiness.standing.has_state and not objection
 
-    def _take_answer(self, op: str, number: int, now_s: float) -> None:
-        self._question = None
-        readiness = self._readiness
-        if op == "status":
-            self._status = self._talk.answer(number) or {}
-            old_node, _ = self._loaded_from or self._run
-            is_replaced = self._has_restarted and old_node != self._status["node"]
-            readiness.judge(self._status, is_replaced=is_replaced)
-            if readiness.may_be_synced:
-                wait_ms = int(min(WAITING_POLL_S, self.timeout_s / 2) * 1000)
-                self._ask("wait", {"synced": True, "wait_ms": max(wait_ms, 1)}, now_s)
-                return
+        if not self._missing:
+            mode = _Mode.CAUGHT_UP
+        elif objection and self._has_restarted:
+            mode = _Mode.KEEPING  # at once, since only a running watch reports deletions
+        elif objection and self._mode is _Mode.WAITING and self._is_patient():
+            mode = _Mode.WAITING
         else:
-            try:
-                self._talk.answer(number)
-                readiness.note_synced()
-            except TimedOut:
-                pass  # it is not synced yet
-
-        mode = self._choose_mode()
+            mode = _Mode.BEHIND
         if mode is not self._mode:
             self._begin_watch(mode)
         is_withheld = mode is _Mode.KEEPING and self._is_patient()
@@ -304,7 +252,7 @@ class MirrorFeed:
             self._end_loading()
         if mode is _Mode.WAITING or is_withheld:
             self._due_s = now_s + WAITING_POLL_S
-        elif readiness.missing or _is_cut_off(self._status):
+        elif self._missing or _is_cut_off(status):
             self._due_s = now_s + BEHIND_POLL_S
         else:
             self._due_s = now_s + CURRENT_POLL_S
@@ -318,13 +266,6 @@ class MirrorFeed:
         """True if the keys are from another run of the daemon."""
         is_following = self._mode in (_Mode.BEHIND, _Mode.CAUGHT_UP)  # a life may end in a run, too
         return not is_following and self._loaded_from not in (None, self._run)
-
-    def _choose_mode(self) -> _Mode:
-        if not self._readiness.missing:
-            return _Mode.CAUGHT_UP
-        if self._has_restarted:
-            return _Mode.KEEPING  # at once, since only a running watch reports deletions
-        return _Mode.WAITING if self._mode is _Mode.WAITING and self._is_patient() else _Mode.BEHIND
 
     def _is_patient(self) -> bool:
         """Return True while the daemon may still be about to catch up."""

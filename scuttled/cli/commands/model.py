@@ -112,10 +112,16 @@ def drop(
 ) -> None:
     """Delete model NAME and all its data, on all nodes.
 
+    To reset a counter, add its negated sum instead: scuttled -m NAME call add -42. After a drop, a
+    node that has added at the same time brings its whole share of the sum back.
+
     Examples:
         scuttled model create scratch --type map && scuttled model drop scratch --yes
     """
     settings.check_can_ask(f"drop model {name}", yes=yes)
+    if settings.request("model_info", model=name)["type"] == "counter":
+        message = "a drop does not reset a counter that is in use: add its negated sum instead"
+        settings.say(f"scuttled: {message}")
     settings.confirm(f"drop model {name} and all its data, on all nodes", yes=yes)
     count = settings.request("model_drop", model=name)["count"]
     settings.done(f"dropped model {name} with {counted(count)}", model=name, count=count)

@@ -128,7 +128,8 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
     memory = "-" if status["rss_bytes"] is None else format_bytes(status["rss_bytes"])
     yield "state", f"{counts}  size {format_bytes(status['bytes'])}  memory {memory}"
     if not status.get("caught_up", True):
-        yield "behind", f"not caught up since the start: {status['catch_up']['missing']}"
+        missing = f"not caught up since the start: {status['catch_up']['missing']}"
+        yield status.get("standing", "behind"), missing
 
     # How many deleted and expired keys are remembered, and for which members.
     deleted = status["deleted"]

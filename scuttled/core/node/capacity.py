@@ -9,11 +9,11 @@ While there are writes, all models are measured once a second. In between, only 
 written to is measured.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
 
-from scuttled.core.replica.scuttlebutt import Scuttlebutt
+from scuttled.core.node.catalog import Catalog
 from scuttled.errors import StorageError
 from scuttled.util.units import format_bytes
 
@@ -25,11 +25,12 @@ DISK_SPACE_HINT = "free disk space, or delete unused data: scuttled model ls"
 class Capacity:
     """Capacity of one node, in approximate bytes of memory."""
 
-    def __init__(self, models: Mapping[str, Scuttlebutt], max_bytes: int) -> None:
+    def __init__(self, catalog: Catalog, max_bytes: int) -> None:
         self.max_bytes = max_bytes
-        self._models = models
+        self._catalog = catalog
+        self._models = catalog.active
         self._sizes: dict[str, int] = {}  # bytes by model, when all were last measured
-        self._total = 0  # their sum
+        self._total = 0  # their sum, with the dropped models
         self.is_stale = True  # the next write has to measure all models again
         self._is_granted = False  # True within `granted`
         # Free space on the disk, in bytes. Deletions are saved even if there is none.
@@ -38,7 +39,8 @@ class Capacity:
     def used(self) -> int:
         """Measure all models, and return their size in bytes."""
         self._sizes = {name: model.memory_bytes for name, model in self._models.items()}
-        self._total = sum(self._sizes.values())
+        dropped = self._catalog.archived.memory_bytes + self._catalog.shed.memory_bytes
+        self._total = sum(self._sizes.values()) + dropped
         self.is_stale = False
         return self._total
 

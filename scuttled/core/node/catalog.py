@@ -3,25 +3,34 @@
 A dropped model is never forgotten: its CLEAR must void the keys of a machine that returns after any
 time. But a job may create and drop a model every hour, for years. So only the latest DROPS_ACTIVE
 drops stay among the *active* models, which a node announces on each link and visits in its periodic
-work. Older ones are *archived*: they stay in memory and on disk, and nothing looks at them.
+work. Older ones are *archived*: packed into a few bytes, without sessions.
 
 An archived model is active again as soon as a user writes to it or a peer announces it. A node that
-still holds its keys announces it like any other model, and so receives the drop. Sessions that were
-open stay open. A node that joins a cluster archives all its drops, since they are private.
+still holds its keys announces it like any other model, and so receives the drop.
+
+What a node has dropped before its first link is *shed* then. Such a model no longer exists for
+users and peers. Its log is kept, so that the cursors of watchers never mean another update.
 """
 
 from collections import ChainMap
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from weakref import WeakValueDictionary
 
+import msgpack
+
+from scuttled.core.models.registry import make_model
 from scuttled.core.replica.change import CLEAR
+from scuttled.core.replica.hlc import Author
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
+from scuttled.core.replica.storage_cursor import Marks
 from scuttled.errors import Refused
 
 MODELS_MAX = 1024  # for users' models; dropped ones do not count
 DROPS_ACTIVE = 100
 # Peers may exceed MODELS_MAX up to here: a dropped model looks live until its CLEAR arrives.
 ACTIVE_MAX = 2 * MODELS_MAX
+ARCHIVED_BYTES = 150  # memory that an archived model takes, besides its name and packed state
 
 
 def is_dropped(model: Scuttlebutt) -> bool:
@@ -35,14 +44,69 @@ def _last_write(model: Slots) -> int:
     return max([clear.timestamp, *(time for _, time in model.clock.items())])
 
 
-class Catalog:
-    """The active and the archived models of one node. No name is in both."""
+class Archive(Mapping[str, Scuttlebutt]):
+    """Dropped models by name. A lookup unpacks the model, unless some reader still holds it."""
 
-    def __init__(self) -> None:
+    def __init__(self, author: Author) -> None:
+        self._author = author
+        self._packed: dict[str, bytes] = {}
+        self._in_use: WeakValueDictionary[str, Scuttlebutt] = WeakValueDictionary()
+        self.memory_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._packed)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._packed)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._packed
+
+    def __getitem__(self, name: str) -> Scuttlebutt:
+        if (model := self._in_use.get(name)) is None:
+            data_type, entries, clock, floor, marks, folds, is_unsaved = msgpack.unpackb(
+                self._packed[name]
+            )
+            model = self._in_use[name] = make_model(name, data_type, self._author)
+            positions, records, sources = ([entry[n] for entry in entries] for n in range(3))
+            model.restore(positions, records, sources, clock, floor, Marks(*marks), None, folds)
+            if is_unsaved:
+                model.log.storage.forget()
+        return model
+
+    def add(self, model: Scuttlebutt) -> None:
+        """Add or replace a model. The database must have it, or get it while it is in use."""
+        log, storage = model.log, model.log.storage
+        marks = (log.end, log.forgotten, model.expired_ms, int(model.was_linked))
+        state = (
+            model.data_type, list(log.entries()), model.clock.copy_times(),
+            model.floor.copy_times(), marks, [fold.packed for fold in model.folds.known],
+            storage.replaced,
+        )  # fmt: skip
+        self.remove(model.name)
+        self._packed[model.name] = packed = msgpack.packb(state)
+        self._in_use[model.name] = model
+        self.memory_bytes += ARCHIVED_BYTES + len(model.name) + len(packed)
+
+    def remove(self, name: str) -> Scuttlebutt | None:
+        """Remove and return the model of that name, if there is one."""
+        if name not in self._packed:
+            return None
+        model = self[name]
+        del self._in_use[name]
+        self.memory_bytes -= ARCHIVED_BYTES + len(name) + len(self._packed.pop(name))
+        return model
+
+
+class Catalog:
+    """The active, the archived and the shed models of one node. No name is in two of them."""
+
+    def __init__(self, author: Author) -> None:
         self.active: dict[str, Scuttlebutt] = {}
-        self.archived: dict[str, Scuttlebutt] = {}
+        self.archived = Archive(author)
+        self.shed = Archive(author)
         # For lookups only: iterating over it gets slower with each drop.
-        self.all: Mapping[str, Scuttlebutt] = ChainMap(self.active, self.archived)
+        self.all: Mapping[str, Scuttlebutt] = ChainMap(self.active, self.archived)  # type: ignore[arg-type]
 
     def check_room(self, names: Iterable[str]) -> None:
         """Raise Refused if adding models with these names would exceed a limit."""
@@ -70,5 +134,10 @@ class Catalog:
         dropped.sort(key=_last_write, reverse=True)
         return dropped[DROPS_ACTIVE:]
 
-    def archive(self, model: Scuttlebutt) -> None:
-        self.archived[model.name] = self.active.pop(model.name)
+    def forget_saved(self) -> None:
+        """Record that storage has lost the inactive models. Each is saved if it becomes active."""
+        for archive in (self.archived, self.shed):
+            for name in list(archive):
+                model = archive[name]
+                model.log.storage.forget()
+                archive.add(model)

@@ -103,6 +103,7 @@ class Durability:
         """Start to track a model that is new on this node."""
         model.log.storage.stored = self.stored
         model.log.storage.relays_unsaved = self.relays_unsaved
+        self._archived.pop(model.name, None)
         self.note_change(model)
 
     def note_change(self, model: Scuttlebutt) -> None:
@@ -112,10 +113,12 @@ class Durability:
             self.storage.wake()
 
     def note_archived(self, model: Scuttlebutt) -> None:
-        """Have the database save a model that is no longer active."""
-        self._archived[model.name] = model
-        model.log.storage.require_database()
-        self.note_change(model)
+        """Stop tracking a model that is no longer active, once the database has it."""
+        self._dirty.pop(model.name, None)
+        if self.stored and not is_in_database(model):
+            self._archived[model.name] = model
+            model.log.storage.require_database()
+            self.note_change(model)
 
     def accepted(self, model: Scuttlebutt, *, urgent: bool) -> None:
         """Record that the model has new updates, and wake storage.

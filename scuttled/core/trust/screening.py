@@ -53,12 +53,19 @@ class Screening:
     def _keyed_links(self) -> list[Link]:
         return [link for link in self._links.values() if link.ended is None and self._key(link)]
 
-    def on_link(self, link: Link) -> None:
-        """Pause a link that is about to come up, unless this node is in touch with its cluster."""
+    def on_link(self, link: Link, *, is_current: bool = False) -> None:
+        """Pause a link that is about to come up, unless this node is in touch with its cluster.
+
+        `is_current` is True if the node has caught up in this run.
+        """
         now = link.received_at
         if not self._key(link):
             return
         if self._until_s is None:
+            # A machine that is no member yet has come by an invitation, or from this machine.
+            is_newcomer = link.peer_id not in self._members.known and not link.channel.certificate
+            if is_current and is_newcomer:
+                return
             # After a machine has slept, only the wall clock shows that its links are dead.
             ages_ms = [now.wall_ms - other.received_at.wall_ms for other in self._keyed_links()]
             if min(ages_ms, default=inf) < SILENCE_S * 1000:

@@ -67,7 +67,7 @@ class TokenBucket:
         assert request.operation is not None
         began_s = now.mono_s
         hold_ms = request.fields.get("hold_ms")
-        hold_s = _max_delay_s(hold_ms / 1000) if type(hold_ms) is int else inf
+        hold_s = max_delay_s(hold_ms / 1000) if type(hold_ms) is int else inf
         self.fill(began_s)
         number = self.asked + 1  # of the token that it waits for
         cost = request.operation.cost(request.fields)
@@ -96,7 +96,7 @@ class TokenBucket:
             self.waiting -= 1
 
 
-def _max_delay_s(waits_s: float) -> float:
+def max_delay_s(waits_s: float) -> float:
     """Return for how long a request may be delayed if its caller waits `waits_s` for the answer."""
     return waits_s - max(MARGIN * waits_s, min(MARGIN_S, waits_s / 2))
 
