@@ -84,6 +84,7 @@ def save(model: Scuttlebutt, file: str | os.PathLike[str] | IO[bytes]) -> None:
             stream.write(dump(model))
     else:
         replace_file(Path(file), dump(model), secrets.token_hex(4))
+    model.is_private = False  # another replica may load the file
 
 
 def replace_file(path: Path, data: bytes, suffix: str = "new") -> None:
