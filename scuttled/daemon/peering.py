@@ -85,6 +85,10 @@ class Peering:
         self._invited_targets: dict[str, Target] = {}
         self._configured_id = ""  # of the invitation in the configuration, if there is one
         self._join_saving = ON_DISK  # the latest change of the saved join
+        # The latest join that was configured or begun, even if it is done. A new key needs it.
+        self._last_join: Join | None = None
+        if self._node.trust is not None:
+            self._node.trust.on_new_key = lambda: self._try_join(self._last_join)
         dialer.on_joined = self._on_joined
         dialer.on_refused = self._on_refused
 
@@ -184,6 +188,7 @@ class Peering:
             raise UsageError(f"too many peers: can't add 1 (at most {TARGETS_MAX})")
         self._stop_inviting(keep=known)
         self._set_join(join)
+        self._last_join = join
         trust.pin(invitation.key)
         if known is not None:
             known.invite(invitation)
@@ -273,13 +278,22 @@ class Peering:
         """
         self._configured_id = invitation.id if invitation is not None else ""
         trust = self._node.trust
-        if invitation is None or trust is None or invitation.key in trust.known:
+        if invitation is None or trust is None:
+            return
+        configured = Join(invitation, configured=invitation.id)
+        if invitation.key in trust.known:
+            self._last_join = configured
             return
         join = self.dialer.join
-        if join is not None and not join.refusal and join.configured == invitation.id:
+        if join is None or join.refusal or join.configured != invitation.id:
+            self._try_join(configured)
+
+    def _try_join(self, join: Join | None) -> None:
+        """Begin a join for which no caller waits, and log if that is impossible."""
+        if join is None:
             return
         try:
-            self._begin(Join(invitation, configured=invitation.id))
+            self._begin(join)
         except (Refused, UsageError) as error:  # the node stays in the cluster that it has
             logger.warning("not joined: %s (hint: %s)", error.message, error.hint)
             return
@@ -287,6 +301,11 @@ class Peering:
             logger.info("%s", "; ".join(notes))
 
     def problems(self) -> list[Problem]:
+        """Return the problems with joins: of this node, and of future ones."""
+        trust = self._node.trust
+        return self._join_problems() + (trust.problems() if trust is not None else [])
+
+    def _join_problems(self) -> list[Problem]:
         """Return a problem while a join is not done."""
         if error := self.dialer.join_error:
             return [Problem("join", f"a join was not completed: {error.message}", error.hint)]
@@ -408,6 +427,7 @@ class Peering:
         if join is not None and join is self.dialer.join and parting & inviter:
             self._stop_inviting()
             self._set_join(None)
+            self._last_join = None
             if self._configured_id:  # the next start uses that invitation again
                 configured = [t for t in addresses if t in configured or normalize(t) in inviter]
             yield self._join_saving

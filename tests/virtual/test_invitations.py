@@ -179,3 +179,14 @@ def test_an_invitation_stays_valid_when_its_issuer_restarts(fleet):
     a.restart()
     b.cli("join", line)
     b.wait("--peers", "1")
+
+
+def test_status_warns_before_nodes_without_a_disk_have_filled_the_keys(fleet, monkeypatch):
+    monkeypatch.setattr("scuttled.core.trust.trust.STATEMENTS_MANY", 4)
+    a = fleet.daemon("a")
+    b = fleet.daemon("b", args=["--memory", "--join", a.text("invite", "--uses", "2").strip()])
+    b.wait("--synced")
+    a.cli("status", "--check")
+    b.restart()
+    b.wait("--synced")
+    until(lambda: "keys" in [row["code"] for row in a.ask("status")["diagnoses"]], "the warning")

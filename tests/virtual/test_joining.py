@@ -285,3 +285,26 @@ def test_a_node_without_disk_delivers_its_writes_although_it_stops_at_once(fleet
     c.cli("set", "last", "words")
     c.stop()
     assert a.text("get", "last") == "words"
+
+
+@pytest.mark.parametrize("way", ["option", "command", "image of a member"])
+def test_a_copy_that_takes_a_new_id_joins_by_its_invitation(fleet, a, way):
+    line = invite(a, "--uses", "2")
+    args = [] if way == "command" else ["--join", line]
+    b = fleet.daemon("b", args=args if way == "image of a member" else [])
+    b.wait("--synced")
+    b.stop()
+    c = fleet.daemon("c", args=args, start=False)
+    shutil.copytree(b.data, c.data)
+    b.start().cli("join", line)
+    b.wait("--synced")
+    b.pause()  # so the copy has joined before the two are noticed
+    c.start()
+    if way == "command":
+        c.cli("join", line)
+    c.wait("--key", "k")
+    b.resume()
+    c.wait_for_log("continuing as")
+    a.cli("set", "later", "v")
+    c.wait("--key", "later")
+    assert problem(c) == ""

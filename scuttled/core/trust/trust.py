@@ -32,7 +32,7 @@ from typing import Literal, NamedTuple, cast
 
 from scuttled.core.membership.membership import Membership
 from scuttled.core.models.map import Map
-from scuttled.core.notices import Notices
+from scuttled.core.notices import Notices, Problem
 from scuttled.core.protocol.handshake import Channel, Refusal
 from scuttled.core.protocol.host import Gate
 from scuttled.core.protocol.link import Link
@@ -45,8 +45,10 @@ from scuttled.errors import Refused, ScuttledError, StorageError
 from scuttled.util.printable import one_line
 
 KEYS = "_keys"
-# Statements in one cluster. This limits the memory that they take on each node.
+# With this many statements, nodes make only expulsions: at most one for each known key. This limits
+# the memory that they take on each node.
 STATEMENTS_MAX = 20_000
+STATEMENTS_MANY = 16_000  # from here on, `status` warns
 NAME_CHARS_MAX = 255
 SHORT_KEY_DIGITS = 16  # of a key, in messages
 
@@ -177,6 +179,7 @@ class Trust(Gate):
         self._statements: dict[str, Statement] = {}  # by slot; none is ever removed
         self._cursor = 0  # position in the log of `_keys` up to which all rows were read
         self._pinned: set[bytes] = set()  # keys of inviters that this node is joining
+        self.on_new_key: Callable[[], None] = lambda: None  # called by `change_key`
         self._recompute()
 
     def _recompute(self) -> None:
@@ -206,12 +209,12 @@ class Trust(Gate):
         """Read the saved statements, and repeat those that a crash may have lost."""
         self.read()
         lists: list[tuple[Kind, str]] = [("admit", ADMITTED), ("join", JOINED), ("expel", EXPELLED)]
-        try:
-            for kind, name in lists:
+        for kind, name in lists:
+            try:
                 for key in self.invitations.keys(name):
                     self.publish(kind, key, "", wall_ms)
-        except Refused as error:
-            self._notices.warn(error.message)
+            except Refused as error:
+                self._notices.warn(error.message)
 
     def restore(self, wall_ms: int) -> None:
         """Write the statements again that the model lacks, because its state was replaced.
@@ -227,6 +230,7 @@ class Trust(Gate):
         """Start with another key of this node, by which no node was admitted yet."""
         self.invitations.change_key(self.key)
         self._recompute()
+        self.on_new_key()
 
     def read(self) -> bool:
         """Read new rows. Returns whether there were new statements."""
@@ -234,11 +238,10 @@ class Trust(Gate):
         new = []
         start, self._cursor = self._cursor, log.end
         for _, record, source in log.entries(start):
-            if len(self._statements) < STATEMENTS_MAX:
-                statement = read_statement(parse(record, source))
-                if statement is not None and statement.slot not in self._statements:
-                    self._statements[statement.slot] = statement
-                    new.append(statement)
+            statement = read_statement(parse(record, source))
+            if statement is not None and statement.slot not in self._statements:
+                self._statements[statement.slot] = statement
+                new.append(statement)
         if not new:
             return False
         self._apply_statements(new)
@@ -274,6 +277,13 @@ class Trust(Gate):
                 self._check_peer(link)
             except Refusal as refusal:
                 link.close(refusal.reason, refusal.message)
+
+    def problems(self) -> list[Problem]:
+        """Return a problem if there will soon be no room to admit a node."""
+        if (count := len(self._statements)) < STATEMENTS_MANY:
+            return []
+        message = f"{KEYS} has {count:,} rows; at {STATEMENTS_MAX:,}, no new node can join"
+        return [Problem("keys", message, "each start of a --memory node adds rows: use --data DIR")]
 
     # --- what is known of keys ---
 
@@ -466,7 +476,7 @@ class Trust(Gate):
         statement = Statement(kind, key, self.key, name, wall_ms, certificate=certificate)
         if key == self.key or statement.slot in self._statements:
             return False
-        if len(self._statements) >= STATEMENTS_MAX:
+        if kind != "expel" and len(self._statements) >= STATEMENTS_MAX:
             raise Refused(f"too many statements about keys (at most {STATEMENTS_MAX})")
         signature = self.keyring.signer.sign(statement.signed)
         self._write(statement._replace(signature=signature), wall_ms)

@@ -22,9 +22,9 @@ from scuttled.core.replica.hlc import Author
 from scuttled.core.replica.signatures import id_of_key
 from scuttled.core.replica.update import TICKS_PER_MS, Update, make_source
 from scuttled.core.trust import trust
-from scuttled.core.trust.invitations import JOINED, Invitations
+from scuttled.core.trust.invitations import ADMITTED, EXPELLED, JOINED, Invitations
 from scuttled.core.trust.trust import Statement
-from scuttled.errors import RemoteProtocolError, StorageError
+from scuttled.errors import Refused, RemoteProtocolError, StorageError
 from scuttled.simulation.network import KeyIssuer
 
 SECRET = b"s" * 16
@@ -344,3 +344,38 @@ def test_a_statement_that_is_years_ahead_is_written_again_as_of_now():
     row = a.rows.find(f"admit/{b.key.hex()}/{a.key.hex()}", WALL)
     assert row.timestamp < (WALL + 1000) * TICKS_PER_MS
     assert a.members() == keys(a, b)
+
+
+# --- when `_keys` is full ---
+
+
+@pytest.fixture
+def full(monkeypatch):
+    """Three members that know each other, and have no room for another statement."""
+    a, b, c = map(Keyed, (1, 2, 3))
+    a.invites(b)
+    a.invites(c)
+    for here, there in permutations((a, b, c), 2):
+        here.hears(there)
+    monkeypatch.setattr(trust, "STATEMENTS_MAX", a.rows.count)
+    return a, b, c
+
+
+def test_no_node_is_admitted_without_room(full):
+    with pytest.raises(Refused, match="too many statements"):
+        full[0].say("admit", Keyed(4))
+
+
+def test_an_expulsion_needs_no_room_on_any_node(full):
+    a, b, c = full
+    a.say("expel", c)
+    b.hears(a)
+    assert "expelled" in b.why_not(c)
+
+
+def test_a_lost_expulsion_is_repeated_although_an_admission_has_no_room(full):
+    a, _, c = full
+    a.trust.invitations.note(ADMITTED, Keyed(4).key)
+    a.trust.invitations.note(EXPELLED, c.key)
+    a.trust.begin(WALL)
+    assert "expelled" in a.why_not(c)
