@@ -3,6 +3,9 @@
 Such a link is up most of the time, so no other check notices it. The usual cause is a path that
 drops large packets: the handshake passes, the first large update does not, and the link is closed
 after SILENCE_S.
+
+A link that ends right after its handshake, for any reason, is *brief*. It counts as a failed dial,
+whichever end has dialled: otherwise each end would redial at once, many times a second.
 """
 
 from collections.abc import Iterator, Mapping
@@ -15,10 +18,13 @@ from scuttled.core.protocol.link import ORDERLY_CODES, SILENCE_S, Link
 from scuttled.core.replica.update import Instant, NodeId
 from scuttled.errors import ConfigError
 from scuttled.util.address import parse_address
+from scuttled.util.backoff import Backoff
 
 BREAKS_MIN = 3  # in a row, from which they are a problem
 FORGET_S = 60.0  # a series of breaks is over if none follows within this time
 PEERS_MAX = 512  # whose breaks are remembered; beyond that, the oldest are forgotten
+BRIEF_S = 2.0  # a link that ends sooner is brief
+PAUSES_S = (0.05, 30.0)  # before a dial: after one brief link, and after many in a row
 
 
 class Breaks(NamedTuple):
@@ -37,12 +43,25 @@ class BrokenLinks:
     def __init__(self, links: Mapping[NodeId, Link]) -> None:
         self._links = links
         self._breaks: dict[NodeId, Breaks] = {}  # the latest comes last
+        # For peers whose last link was brief: the backoff, and when its pause ends (monotonic).
+        self._pauses: dict[NodeId, tuple[Backoff, float]] = {}
+
+    def pause_s(self, node_id: NodeId, now: Instant) -> float:
+        """Return for how many more seconds a node should not be dialled, or 0."""
+        return max(self._pauses[node_id][1] - now.mono_s, 0.0) if node_id in self._pauses else 0.0
 
     def on_link_down(self, link: Link, now: Instant) -> None:
         """Record that a link has ended."""
         if not link.up or link.peer is None or link.ended is None:
             return
         node_id = link.peer.node_id
+        backoff, until_s = self._pauses.pop(node_id, (Backoff(*PAUSES_S), now.mono_s))
+        if now.mono_s - link.began.mono_s < BRIEF_S and node_id not in self._links:
+            if now.mono_s - until_s >= FORGET_S:
+                backoff.reset()
+            self._pauses[node_id] = (backoff, now.mono_s + backoff.next_s())
+            if len(self._pauses) > PEERS_MAX:
+                del self._pauses[next(iter(self._pauses))]
         if not link.is_stuck:
             self._breaks.pop(node_id, None)
         if link.ended.code in ORDERLY_CODES:

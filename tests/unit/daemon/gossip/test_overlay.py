@@ -18,6 +18,7 @@ from scuttled.core.protocol.host import End
 from scuttled.core.protocol.messages import NEEDED, WANTED, Code
 from scuttled.core.replica.update import NodeId
 from scuttled.daemon.gossip import overlay
+from scuttled.daemon.gossip.broken_links import BrokenLinks
 from scuttled.daemon.gossip.overlay import Dial, Neighbour, Neighbours, may_be_dialled
 from scuttled.daemon.gossip.targets import Peer
 
@@ -43,6 +44,7 @@ class Choice(Neighbours):
         machine = SimpleNamespace(rng=random.Random(1), now=lambda: at(self.now_s))
         targets = SimpleNamespace(peers=list, peer_of=lambda link: None)
         dialer = SimpleNamespace(targets=targets, redial_full_peers=lambda: self.is_in_need)
+        dialer.broken_links = BrokenLinks({})
         super().__init__(SimpleNamespace(links={}), machine, dialer, links=links)
         self.dead = {node_id(n): False for n in range(1, members + 1)}
         self.linked = {}
