@@ -88,7 +88,7 @@ class Peering:
         # The latest join that was configured or begun, even if it is done. A new key needs it.
         self._last_join: Join | None = None
         if self._node.trust is not None:
-            self._node.trust.on_new_key = lambda: self._try_join(self._last_join)
+            self._node.trust.on_new_key = self._join_if_needed
         dialer.on_joined = self._on_joined
         dialer.on_refused = self._on_refused
 
@@ -277,20 +277,17 @@ class Peering:
         on unless the configuration has changed since it began.
         """
         self._configured_id = invitation.id if invitation is not None else ""
-        trust = self._node.trust
-        if invitation is None or trust is None:
-            return
-        configured = Join(invitation, configured=invitation.id)
-        if invitation.key in trust.known:
-            self._last_join = configured
+        if invitation is None:
             return
         join = self.dialer.join
         if join is None or join.refusal or join.configured != invitation.id:
-            self._try_join(configured)
+            self._last_join = Join(invitation, configured=invitation.id)
+            self._join_if_needed()
 
-    def _try_join(self, join: Join | None) -> None:
-        """Begin a join for which no caller waits, and log if that is impossible."""
-        if join is None:
+    def _join_if_needed(self) -> None:
+        """Begin the latest join, unless the key of this node is in the inviter's cluster."""
+        join, trust = self._last_join, self._node.trust
+        if join is None or trust is None or join.invitation.key in trust.known:
             return
         try:
             self._begin(join)
@@ -301,11 +298,6 @@ class Peering:
             logger.info("%s", "; ".join(notes))
 
     def problems(self) -> list[Problem]:
-        """Return the problems with joins: of this node, and of future ones."""
-        trust = self._node.trust
-        return self._join_problems() + (trust.problems() if trust is not None else [])
-
-    def _join_problems(self) -> list[Problem]:
         """Return a problem while a join is not done."""
         if error := self.dialer.join_error:
             return [Problem("join", f"a join was not completed: {error.message}", error.hint)]

@@ -259,7 +259,9 @@ class Durability:
             self._notify_links(model)
 
     def check_writable(self, *, frees: bool = False) -> None:
-        """Raise StorageError while the disk fails. A full disk accepts writes with `frees`."""
+        """Raise StorageError if the disk fails, or Refused. A full disk accepts `frees`."""
+        if self.author.writers:
+            self.author.check_may_write()
         if self.failure and not (frees and self.is_full):
             raise StorageError(f"can't write: {self.failure}; reads and gossip continue")
 

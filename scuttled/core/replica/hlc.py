@@ -16,7 +16,7 @@ from scuttled.core.replica.update import (
     Source,
     make_source,
 )
-from scuttled.errors import UsageError
+from scuttled.errors import Refused, UsageError
 
 LIFE_MAX = 2**32 - 1
 RANDOM_LIFE = 1 << 31  # random lives start here; earlier releases counted up from 1
@@ -89,6 +89,8 @@ class Author:
         self.verifier: Callable[[str, Source, bytes], str] | None = None
         # Verifiers of single models by name, which replace `verifier` there.
         self.verifiers: dict[str, Callable[[str, Source, bytes], str]] = {}
+        # The nodes of `--trust`; empty if all may write. Any other node is a *reader*.
+        self.writers: frozenset[NodeId] = frozenset()
         # For a node that may have to change its id: returns a new id, and a function that activates
         # the new key. May write to the disk, and raise StorageError.
         self.another_id: Callable[[], tuple[NodeId, Callable[[], None]]] | None = None
@@ -104,6 +106,19 @@ class Author:
 
     def __repr__(self) -> str:
         return f"<Author {self.node_id.hex()}, life {self.life}>"
+
+    @property
+    def is_reader(self) -> bool:
+        """True if this node is not in its own `--trust`, so that peers would reject its writes."""
+        return bool(self.writers) and self.node_id not in self.writers
+
+    def check_may_write(self) -> None:
+        """Raise Refused if this node is a reader."""
+        if self.is_reader:
+            raise Refused(
+                f"this node is read-only: its id {self.node_id.hex()} is not in its --trust",
+                hint="write on a trusted node, or add this id to --trust on all nodes and restart",
+            )
 
     def renew(self) -> None:
         """Continue under a new source, since this node may have forgotten its own updates (I5)."""

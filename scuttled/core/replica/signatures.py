@@ -82,6 +82,8 @@ class Verifier:
 
     check: Check
     nodes: Collection[NodeId] = ()  # the trusted nodes; if empty, every node is trusted
+    # Returns whether a record of a model is accepted even from a node that is not trusted.
+    is_exempt: Callable[[str, Source, bytes], bool] = lambda model, source, record: False
 
     def __call__(self, model: str, source: Source, record: bytes) -> str:
         if len(record) < KIND_AT + 1 + SEAL_BYTES or not record[KIND_AT] & SIGNED:
@@ -91,7 +93,7 @@ class Verifier:
         node = id_of_key(seal[:KEY_BYTES])
         if not (node == node_of(source) or self._bridges(node, source, record)):
             return "signed with the key of another node"
-        if self.nodes and node not in self.nodes:
+        if self.nodes and node not in self.nodes and not self.is_exempt(model, source, record):
             return "of a node that is not trusted"
         message = signed_bytes(model, source, record[:-SEAL_BYTES])
         return "" if self.check(key, seal[KEY_BYTES:], message) else "with a bad signature"

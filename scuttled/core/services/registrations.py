@@ -80,7 +80,8 @@ class Registrations:
         # A peer whose clock is ahead moves the timestamp of the stop ahead, too.
         if -members.settings.max_skew_ms <= away_ms <= RESTART_S * 1000:
             for entry in read_entries(me.services):
-                if not entry.restored:  # or repeated restarts would keep a dead one for ever
+                # Repeated restarts must not keep a dead one for ever.
+                if not (entry.restored or members.author.is_reader):
                     restored = _Registration(entry._replace(restored=True))
                     self._registrations[entry.name, entry.port] = restored
             members.services = [entry.to_json() for entry in self.entries]
@@ -103,6 +104,7 @@ class Registrations:
         many. Then nothing has changed.
         """
         service.check()
+        self._members.author.check_may_write()
         known = self._registrations.get((service.name, service.port))
         if known is None:
             if len(self._registrations) >= INSTANCES_MAX:

@@ -30,7 +30,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator,
 from concurrent.futures import Future
 from typing import Literal, NamedTuple, cast
 
-from scuttled.core.membership.membership import Membership
+from scuttled.core.membership.membership import MEMBERS, Membership
 from scuttled.core.models.map import Map
 from scuttled.core.notices import Notices, Problem
 from scuttled.core.protocol.handshake import Channel, Refusal
@@ -39,10 +39,11 @@ from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Code, Hello, Proof
 from scuttled.core.replica.change import JSON, KIND_BITS, SLOT_AT, Slot, parse
 from scuttled.core.replica.signatures import KEY_BYTES, Check, Keyring, id_of_key
-from scuttled.core.replica.update import TIMESTAMP_MAX, Instant, NodeId, Source
+from scuttled.core.replica.update import TIMESTAMP_MAX, Instant, NodeId, Source, node_of
 from scuttled.core.trust.invitations import ADMITTED, EXPELLED, JOINED, Invitations
 from scuttled.errors import Refused, ScuttledError, StorageError
 from scuttled.util.printable import one_line
+from scuttled.util.strict_json import read_object
 
 KEYS = "_keys"
 # With this many statements, nodes make only expulsions: at most one for each known key. This limits
@@ -59,6 +60,7 @@ _DIGEST_BYTES = 32
 _PROOF_PREFIX = b"scuttled certificate 1\0"
 
 KINDS = ("admit", "join", "certify", "expel")
+READER_KINDS = ("join", "certify")  # a node that is not in `--trust` makes only these
 
 Kind = Literal["admit", "join", "certify", "expel"]
 Verify = Callable[[str, Source, bytes], str]
@@ -149,6 +151,14 @@ def statement_verifier(check: Check, next_check: Verify | None) -> Verify:
         return next_check(model, source, record) if next_check is not None else ""
 
     return verify
+
+
+def is_row_of_reader(model: str, source: Source, record: bytes) -> bool:
+    """Return whether a node needs this update to be a member, even if it is not in `--trust`."""
+    row = parse(record, source)
+    if model == MEMBERS and row.slot == node_of(source).hex().encode():
+        return "services" not in read_object(row.payload)
+    return model == KEYS and row.slot.partition(b"/")[0].decode("latin-1") in READER_KINDS
 
 
 class Trust(Gate):
@@ -278,12 +288,11 @@ class Trust(Gate):
             except Refusal as refusal:
                 link.close(refusal.reason, refusal.message)
 
-    def problems(self) -> list[Problem]:
-        """Return a problem if there will soon be no room to admit a node."""
-        if (count := len(self._statements)) < STATEMENTS_MANY:
-            return []
-        message = f"{KEYS} has {count:,} rows; at {STATEMENTS_MAX:,}, no new node can join"
-        return [Problem("keys", message, "each start of a --memory node adds rows: use --data DIR")]
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem if there will soon be no room to admit a node."""
+        if (count := len(self._statements)) >= STATEMENTS_MANY:
+            message = f"{KEYS} has {count:,} rows; at {STATEMENTS_MAX:,}, no new node can join"
+            yield Problem("keys", message, "each start with --memory adds rows: use --data DIR")
 
     # --- what is known of keys ---
 
@@ -335,6 +344,13 @@ class Trust(Gate):
                 f"{self._name} does not know the key {short_key(key)} of {name}: "
                 "neither node was invited by the other's cluster",
             )
+
+    def accepts_updates(self, channel: Channel) -> bool:
+        if not self._members.settings.trusted_links:
+            return True
+        if not channel.key:  # with a certificate, a PROOF follows, and then this is asked again
+            return channel.certificate is not None
+        return id_of_key(channel.key) in self.model.author.writers
 
     def check_identity(self, channel: Channel, peer: Hello) -> None:
         if channel.key and id_of_key(channel.key) != peer.node_id:
@@ -476,6 +492,8 @@ class Trust(Gate):
         statement = Statement(kind, key, self.key, name, wall_ms, certificate=certificate)
         if key == self.key or statement.slot in self._statements:
             return False
+        if kind not in READER_KINDS:
+            self.model.author.check_may_write()
         if kind != "expel" and len(self._statements) >= STATEMENTS_MAX:
             raise Refused(f"too many statements about keys (at most {STATEMENTS_MAX})")
         signature = self.keyring.signer.sign(statement.signed)

@@ -57,6 +57,7 @@ def invite(
     for_ms: Annotated[int, between(1, FOR_MS_MAX)] = INVITATION_MS,
 ) -> Work:
     """Issue an invitation."""
+    context.node.author.check_may_write()
     return Answer((yield from context.daemon.invite(uses, for_ms, context.now)))
 
 

@@ -55,13 +55,11 @@ class BrokenLinks:
         if not link.up or link.peer is None or link.ended is None:
             return
         node_id = link.peer.node_id
-        backoff, until_s = self._pauses.pop(node_id, (Backoff(*PAUSES_S), now.mono_s))
+        recent = [item for item in self._pauses.items() if now.mono_s < item[1][1] + FORGET_S]
+        self._pauses = dict(recent[-PEERS_MAX:])
+        backoff, _ = self._pauses.pop(node_id, (Backoff(*PAUSES_S), 0.0))
         if now.mono_s - link.began.mono_s < BRIEF_S and node_id not in self._links:
-            if now.mono_s - until_s >= FORGET_S:
-                backoff.reset()
             self._pauses[node_id] = (backoff, now.mono_s + backoff.next_s())
-            if len(self._pauses) > PEERS_MAX:
-                del self._pauses[next(iter(self._pauses))]
         if not link.is_stuck:
             self._breaks.pop(node_id, None)
         if link.ended.code in ORDERLY_CODES:

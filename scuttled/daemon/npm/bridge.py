@@ -132,7 +132,7 @@ class Bridge:
         The model's real options may still be in flight from another node. So if there are none
         here, this option is written with the lowest timestamp, where it can't override them.
         """
-        if not model.has_room or model.keeps_deleted:
+        if not model.has_room or model.keeps_deleted or model.author.is_reader:
             return
         if model.lookup(OPTIONS) is None:
             source, life = self.source("")
