@@ -161,7 +161,7 @@ class MirrorFeed:
         self._loaded_from: tuple[str, int] | None = None
         # The time of the latest write that the mirror has seen. It is frozen while KEEPING.
         self._latest_ms = 0
-        self._had_state = False  # `values` is from a daemon that held its cluster's state
+        self._had_state = False  # a daemon has held its cluster's state while this ran
         self.begin(Conversation())
 
     @property
@@ -235,7 +235,7 @@ class MirrorFeed:
         readiness = Readiness.of(status)
         objection = readiness.objection(had_state=self._had_state)
         self._missing = objection or readiness.missing
-        self._had_state |= readiness.standing.has_state and not objection
+        self._had_state |= readiness.standing.has_state
 
         if not self._missing:
             mode = _Mode.CAUGHT_UP

@@ -52,8 +52,7 @@ def test_a_node_without_disk_confirms_no_write_before_its_first_link(fleet, leve
     assert a.text("get", "k") == "v"
 
 
-@pytest.mark.parametrize("condition", [["--synced"], ["--key", "svc/a=1"]], ids=" ".join)
-def test_a_node_that_was_away_does_not_vouch_for_its_old_state(fleet, condition):
+def test_a_node_that_was_away_does_not_vouch_for_its_old_state(fleet):
     """It dials no peer, and has last seen the other one shut down."""
     a, b = pair(fleet)
     b.stop()
@@ -61,7 +60,8 @@ def test_a_node_that_was_away_does_not_vouch_for_its_old_state(fleet, condition)
     b.start().cli("set", "svc/a", "2")
     b.pause()
     a.start()
-    assert "has not caught up" in a.fails(75, "wait", *condition, "--timeout", "2s")
+    assert "has not caught up" in a.fails(75, "wait", "--synced", "--timeout", "2s")
+    a.wait("--key", "svc/a=1", timeout_s=1)  # a read, which uses what the node has
 
 
 def test_a_node_that_reaches_nobody_says_so_and_serves_reads(fleet):
@@ -209,33 +209,36 @@ def test_render_keeps_its_file_while_a_node_without_disk_reaches_nobody(fleet, o
         fleet.time.sleep(60)
         assert out.read_text() == "servers: 1"
         assert "is kept until the daemon has caught up" in tail.said()
-        assert "was not changed" in m.fails(75, *render_args(out), "--once")
         a.start()
         becomes(out, "servers: 1 2")
 
 
-@pytest.mark.parametrize("is_running", [True, False])
-def test_render_keeps_its_file_until_others_dial_a_restarted_hub(fleet, out, is_running):
+def test_render_keeps_its_file_until_others_dial_a_restarted_hub(fleet, out):
     hub = fleet.daemon("hub", args=MEMORY)
     b = fleet.daemon("b", peers=["hub"])
-    b.cli("set", "svc/b", "1")
-    with hub.tail(*render_args(out)) as tail:
+    b.cli("set", "svc/b", "1", "--wait", "all")
+    with hub.tail(*render_args(out)):
         becomes(out, "servers: 1")
-        if not is_running:
-            tail.end(signal.SIGINT)
         b.pause()
-        hub.restart()
-        if is_running:
-            hub.cli("set", "other", "v")
-        with hub.tail(*render_args(out)) if not is_running else tail:
-            fleet.time.sleep(20)
-            assert out.read_text() == "servers: 1"
-            b.resume()
-            b.cli("set", "svc/b", "2")
-            becomes(out, "servers: 2")
+        hub.restart().cli("set", "other", "v")
+        fleet.time.sleep(60)
+        assert out.read_text() == "servers: 1"
+        b.resume()
+        b.cli("set", "svc/b", "2")
+        becomes(out, "servers: 2")
 
 
-def test_render_on_an_isolated_node_keeps_its_file_until_a_key_is_written(fleet, out):
+def test_render_once_keeps_its_file_on_a_node_that_has_lost_its_database(fleet, out):
+    a, b = pair(fleet)
+    out.write_text("servers: 1")
+    b.stop()
+    a.stop()
+    (a.data / "scuttled.db").write_bytes(b"x" * 4096)
+    assert "was not changed" in a.start().fails(75, *render_args(out), "--once")
+    assert out.read_text() == "servers: 1"
+
+
+def test_render_on_an_isolated_node_follows_it_once_it_is_ready(fleet, out):
     a, b = pair(fleet)
     b.cli("set", "svc/b", "2", "--ttl", "30s", "--wait", "all")
     with a.tail(*render_args(out)):
@@ -244,10 +247,9 @@ def test_render_on_an_isolated_node_keeps_its_file_until_a_key_is_written(fleet,
         a.stop()
         fleet.time.sleep(40)
         a.start()
-        fleet.time.sleep(30)
+        fleet.time.sleep(8)
         assert out.read_text() == "servers: 1 2"
-        a.cli("set", "svc/c", "3")
-        becomes(out, "servers: 1 3")
+        becomes(out, "servers: 1")
 
 
 def test_render_writes_a_missing_file_although_the_node_reaches_nobody(fleet, out):

@@ -1,5 +1,6 @@
 """Jobs may create and drop models for ever: old drops are archived, and still take effect."""
 
+import gc
 import shlex
 
 import pytest
@@ -145,23 +146,14 @@ def test_a_drop_says_how_many_keys_the_model_had(daemon, keys, counted):
     assert done.stderr == f"dropped model m with {counted}\n".encode()
 
 
-@pytest.mark.parametrize("restart", [False, True])
-def test_the_archived_drops_of_a_last_member_delete_nothing_in_a_cluster_that_it_joins(
-    fleet, restart
-):
+def test_a_last_member_names_its_drops_before_it_joins_another_cluster(fleet):
     a = fleet.daemon("a")
-    a.cli("-m", "job0", "set", "precious", "v")
     last, other = fleet.daemon("last"), fleet.daemon("other", peers=["last"], args=["--memory"])
     other.wait("--synced")
     run_jobs(fleet, last)
     other.stop()
-    fleet.time.sleep(5)
-    if restart:
-        last.restart()
-    last.cli("join", a.address)
-    for daemon in (a, last):
-        daemon.wait("--peers", "1", "--synced")
-    assert a.text("-m", "job0", "get", "precious") == last.text("-m", "job0", "get", "precious")
+    [effect] = last.ask("join_effects", addresses=[a.address])["effects"]
+    assert "deletes older keys there, too" in effect
 
 
 def test_the_notes_of_a_merge_count_archived_drops(fleet):
@@ -189,10 +181,7 @@ def test_drops_do_not_return_as_empty_models_when_the_only_peer_restarts(fleet, 
 
 def test_drops_stay_private_after_a_kill_right_after_a_join(fleet):
     a, last = fleet.daemon("a"), fleet.daemon("last")
-    other = fleet.daemon("other", peers=["last"], args=["--memory"])
-    other.wait("--synced")
     run_jobs(fleet, last)
-    other.stop()
     last.cli("join", a.address)
     last.wait("--peers", "1", "--synced")
     last.kill9()
@@ -204,3 +193,52 @@ def test_drops_stay_private_after_a_kill_right_after_a_join(fleet):
     for daemon in (a, late, last):
         daemon.wait("--peers", "1", "--synced")
     assert list(last.state("job0")) == list(late.state("job0")) == ["precious"]
+
+
+@pytest.mark.parametrize("jobs", [1, JOBS])
+def test_a_name_that_was_dropped_before_the_first_link_may_get_another_type(fleet, jobs):
+    a, lone = fleet.daemon("a"), fleet.daemon("lone")
+    a.cli("model", "create", "job0", "--type", "counter")
+    a.cli("-m", "job0", "call", "add", "5")
+    run_jobs(fleet, lone, jobs)
+    lone.cli("join", a.address)
+    lone.wait("--synced")
+    a.stop()
+    lone.kill9()
+    assert lone.start().text("-m", "job0", "get") == "5\n"
+
+
+def test_the_drop_of_a_newcomer_makes_no_member_rejoin(fleet):
+    a, b = fleet.chain("a", "b")
+    a.cli("-m", "job0", "set", "theirs", "v", "--wait", "all")
+    lone = fleet.daemon("lone")
+    run_jobs(fleet, lone, 1)
+    lone.cli("join", a.address)
+    lone.wait("--synced")
+    assert [daemon.ask("status")["resets_count"] for daemon in (a, b)] == [0, 0]
+
+
+def test_archived_models_count_against_the_size_and_keep_no_objects(fleet):
+    a, b = fleet.chain("a", "b")
+    run_jobs(fleet, a, 40)
+    gc.collect()
+    for node in (a.node, b.node):
+        archive = node.catalog.archived
+        assert len(archive) == 38
+        assert not archive._in_use
+        active = sum(model.memory_bytes for model in node.models.values())
+        assert 100 * 38 < node.capacity.used() - active < 400 * 38
+
+
+def test_a_peer_that_keeps_its_sessions_stays_in_step_and_can_write_again(fleet):
+    """Earlier releases close no session."""
+    a, b = fleet.chain("a", "b")
+    b.node._archive_old_drops = lambda: None
+    [link] = a.node.links.values()
+    run_jobs(fleet, a, 5)
+    fleet.time.sleep(60)
+    assert "job0" not in link.exchange.sessions
+    assert link.exchange.hash_clocks() == b.node.links[a.node.author.node_id].exchange.hash_clocks()
+    b.cli("-m", "job0", "set", "new", "v", "--wait", "all")
+    assert list(a.state("job0")) == ["new"]
+    assert link.ended is None

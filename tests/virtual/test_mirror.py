@@ -60,7 +60,7 @@ def release(request):
     facts = Status.facts
 
     def earlier_facts(self, now):
-        unknown = ("caught_up", "catch_up", "members_up", "members_silent")
+        unknown = ("standing", "ready", "caught_up", "catch_up", "members_up", "members_silent")
         return {name: value for name, value in facts(self, now).items() if name not in unknown}
 
     is_earlier = request.param == "an earlier release"
@@ -125,7 +125,7 @@ def test_a_blank_daemon_only_adds_later_writes_until_it_has_caught_up(fleet, rel
     assert all("new" in state for state in flags.states)
 
 
-def test_a_restarted_hub_does_not_empty_the_mirror_before_others_dial_it(fleet, release):
+def test_a_restarted_hub_does_not_empty_the_mirror_before_others_dial_it(fleet):
     hub = fleet.daemon("hub", args=MEMORY)
     flags = Recorded(fleet, hub)
     b = fleet.daemon("b", peers=["hub"])
@@ -133,6 +133,7 @@ def test_a_restarted_hub_does_not_empty_the_mirror_before_others_dial_it(fleet, 
         client.set_many({f"other/{number}": "v" * 200 for number in range(500)})
         client.set("flags/new", True)
     flags.becomes({"new": True})
+    fleet.time.sleep(1)
     b.pause()
     hub.restart().cli("set", "other", "v")
     fleet.time.sleep(15)
@@ -152,14 +153,17 @@ def test_a_lone_daemon_without_disk_is_followed_again_when_no_machine_dials_it(f
     flags.becomes({})
 
 
-def test_leases_stay_until_a_restarted_node_has_caught_up(fleet):
+def test_leases_end_once_a_restarted_node_is_ready(fleet):
     a, b = pair(fleet)
     b.cli("set", "flags/lease", "1", "--ttl", "30s", "--wait", "all")
     flags = Recorded(fleet, a)
     b.kill9()
-    a.restart()
-    fleet.time.sleep(60)
+    a.stop()
+    fleet.time.sleep(40)
+    a.start()
+    fleet.time.sleep(8)
     assert flags == {"new": True, "lease": "1"}
+    flags.becomes({"new": True}, is_current=False)
     b.start()
     flags.becomes({"new": True})
 

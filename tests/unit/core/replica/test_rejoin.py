@@ -462,21 +462,14 @@ def test_a_backup_from_before_the_first_link_keeps_its_deletions():
         line.hang_up()
 
 
-@pytest.mark.parametrize("had_another_id", [False, True])
-def test_a_node_that_only_served_readers_sheds_its_drop_and_they_learn_of_it(had_another_id):
-    disk = MemoryDisk(node_id(1))
-    node, reader, member = a_node(1, disk=disk), a_map(5), a_node(2)
-    write(member, "kept", wall_ms=WALL - 10)
+def test_the_drop_of_a_node_that_has_served_readers_counts_in_a_cluster():
+    node, member = a_node(1, disk=MemoryDisk(node_id(1))), a_node(2)
+    write(member, "older", wall_ms=WALL - 10)
     node.members.model.was_linked = True
-    write(node, "dropped")
-    pull(reader, default(node))
     default(node).drop(WALL)
-    if had_another_id:
-        node.change_id(node_id(3), WALL)
-        node.members.forget(node_id(1), WALL)
+    assert node.join_effects() == ["the drop of default deletes older keys there, too"]
     linked(node, member)
-    assert values(default(member)) == {"kept": "v"}
-    below(reader, default(node))
+    assert values(default(member)) == {}
 
 
 def test_a_new_node_takes_over_all_models_and_reports_one_line():

@@ -282,24 +282,37 @@ def missing(caller, **fields):
     return caught.value.message
 
 
+def holds_after_a_round_trip(caller, line, from_s):
+    """Whether `wait --synced` ends once the peer has had time to answer."""
+    wait = caller.ask("wait", peers=1, synced=True)
+    wait.send(NOW)
+    line.pass_time(from_s, from_s + 0.5)
+    try:
+        wait.send(NOW)
+    except StopIteration:
+        return True
+    return False
+
+
 def test_a_wait_ends_when_peers_are_linked_and_have_all_updates():
     one, two = a_node(1, stored=True), a_node(2, stored=True)
     caller = NodeCaller(one, peers=[{"state": "up"}])
     waits = [caller.ask("wait", peers=1, synced=synced) for synced in (False, True)]
     assert [wait.send(NOW).deadline_s for wait in waits] == [math.inf, math.inf]
     line = linked(one, two)
+    waits[1].send(NOW)  # it asks the peer what that has
     line.pass_time(0.0, 0.5)
     for wait in waits:
         with pytest.raises(StopIteration):
             wait.send(NOW)
     write(one, "k")
-    assert not holds(caller, peers=1, synced=True)
+    assert "not yet on disk here" in missing(caller, peers=1, synced=True)
     save(one)
     assert missing(caller, synced=True, key="j") == (
-        "n2 has not acknowledged 1 update of default; there is no key 'j' in model default"
+        "n2 has not acknowledged 1 update of default, n2 has not answered; "
+        "there is no key 'j' in model default"
     )
-    line.pass_time(0.5, 1.0)
-    assert holds(caller, peers=1, synced=True)
+    assert holds_after_a_round_trip(caller, line, 0.5)
     assert not holds(NodeCaller(peers=[DOWN]), synced=True)
     assert holds(NodeCaller(peers=[{"state": "self"}]), synced=True)
 
@@ -322,8 +335,7 @@ def test_a_node_is_not_synced_until_a_new_peer_is_a_member():
         line.data_to_send(0)
         while line.deliver(0, most=1):
             assert node_id(2) in caller.node.members.known or not holds(caller, synced=True)
-    line.pass_time(0.0, 0.5)
-    assert holds(caller, peers=1, synced=True)
+    assert holds_after_a_round_trip(caller, line, 0.0)
 
 
 @pytest.mark.parametrize("level", ["all", "majority", 1])
