@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from scuttled.cli.commands.simulate import run_command
 from scuttled.core.membership.cleanup import Cleanup
 from scuttled.core.membership.failure_detector import FailureDetector
 from scuttled.core.membership.queries import Queries
@@ -31,7 +32,8 @@ from scuttled.daemon.gossip.targets import Peer, Targets
 from scuttled.errors import UsageError
 from scuttled.simulation import workload
 from scuttled.simulation.history import Violation
-from scuttled.simulation.trial import Plan, Summary, Trial, run_many
+from scuttled.simulation.scenarios import named_scenarios
+from scuttled.simulation.trial import Plan, Summary, Trial, run_fleet, run_many
 from scuttled.simulation.world import ALL, DESCRIPTIONS, Faults
 from scuttled.storage import model_tables, storage
 from scuttled.storage.flusher import SmallFiles
@@ -115,6 +117,7 @@ KEPT = [
     (90, 8, "drawn", "a name of a fold that a clock repair had lowered covered its whole list"),
     (94, 8, "drawn", "the same"),
     (10050, 8, "drawn", "the simulation forgot that a key comes back when a clock is corrected"),
+    (68, 8, "cut kill jump years back", "wrong clocks kept two groups from joining: as 58"),
 ]
 SLOW = (5, 677, 80291, 58, 94)  # 80289 fails for the same reason
 
@@ -126,6 +129,15 @@ SLOW = (5, 677, 80291, 58, 94)  # 80289 fails for the same reason
 def test_a_seed_that_once_failed_passes(seed, for_s, faults):
     chosen = None if faults in ("old", "drawn") else Faults.named(faults.split())
     Trial(seed, for_s=for_s, faults=chosen, newest=faults != "old").run()
+
+
+@pytest.mark.parametrize(
+    "seed", [13, 14], ids=["a program took a refusal for an error", "a hidden npm event was lost"]
+)
+def test_a_fleet_with_wrong_clocks_that_once_failed_passes(seed):
+    names = "leap step program npm memory newcomer snapshot restarts deleting ttl"
+    outcome = run_fleet(seed, named_scenarios(names.split()), run_command)
+    assert not outcome.violation, outcome.violation
 
 
 # --- the simulation itself -----------------------------------------------------------------------

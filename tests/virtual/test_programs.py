@@ -9,7 +9,7 @@ import trio
 from support.waiting import until
 
 from scuttled import GONE, Log, Map, StateDirectory, replicate, save
-from scuttled.errors import ScuttledError
+from scuttled.errors import Refused, ScuttledError
 
 
 def test_a_program_that_comes_and_goes_is_one_node_and_no_warning(fleet, daemon, tmp_path):
@@ -31,6 +31,16 @@ def test_a_program_that_comes_and_goes_is_one_node_and_no_warning(fleet, daemon,
     assert len(daemon.text("-m", "visits", "get").split(",")) == 5
     assert len({source.partition(".")[0] for source in daemon.clock()}) == 2
     assert "warning" not in daemon.log()
+
+
+def test_a_program_is_refused_by_a_daemon_whose_clock_is_wrong(fleet, daemon):
+    async def link():
+        stream = await fleet.network.connect("program", daemon.address)
+        with pytest.raises(Refused, match="the clock of"):
+            await replicate(Map(), stream)
+
+    daemon.clock_ahead_s = -3600
+    fleet.time.do(link)
 
 
 @pytest.mark.parametrize("how", ["in one run", "restarted", "copied", "saved", "cloned"])

@@ -561,19 +561,31 @@ def test_all_leave_when_many_machines_die(fleet, own, dead):
 
 
 @pytest.mark.parametrize(("wrong", "ahead_s"), [(0, -600), (2, 600)])
+def test_instances_are_lost_while_a_step_of_a_clock_keeps_the_link_down(
+    fleet, three, wrong, ahead_s
+):
+    a, _, _ = three
+    three[wrong].clock_ahead_s = ahead_s
+    assert seconds_until(fleet, lambda: states(a)["c"] == "lost") < 5.5
+    three[wrong].clock_ahead_s = 0
+    assert seconds_until(fleet, lambda: answers(a) == ALL) < 15
+
+
+@pytest.mark.parametrize(("wrong", "step_s"), [(0, -50), (2, 50)])
 def test_a_state_is_not_trusted_while_a_later_one_is_stamped_too_far_ahead(
-    fleet, three, own, wrong, ahead_s
+    fleet, three, own, wrong, step_s
 ):
     a, _, c = three
     own(c, "db")
-    fleet.time.sleep(2)
-    three[wrong].clock_ahead_s = ahead_s
+    for _ in range(2):  # small steps leave the links up
+        fleet.time.sleep(2)
+        three[wrong].clock_ahead_s += step_s
     c.cli("set", "k", "v")
     c.web.fail()
     assert seconds_until(fleet, lambda: "c" not in answers(a)) < 2
     assert answers(a, "db") == {"c"}, "it is the last resort"
     with recording(fleet, [a], every_s=0.05) as seen:
-        three[wrong].clock_ahead_s = 0
+        three[wrong].clock_ahead_s -= step_s
         until(lambda: (states(a)["c"], states(a, "db")["c"]) == ("failing", "passing"), "its row")
     assert not any("c" in found for _, found in seen)
 

@@ -214,7 +214,9 @@ class Listener:
         Such a peer sends its events to each node that it connects to, and the last copy may win.
         """
         earlier = self.model.copies.get(slot.slot, ()) if isinstance(self.model, Events) else ()
-        if any(self._follower.given.covers(source, time) for source, time in earlier):
+        # An event that a wrong clock had hidden for a while is listed as its own copy.
+        others = (copy for copy in earlier if copy != (slot.source, slot.timestamp))
+        if any(self._follower.given.covers(*copy) for copy in others):
             return True
         return not life_of(slot.source) and slot.timestamp <= self._replaced_until(slot)
 
