@@ -14,9 +14,10 @@ from support.nodes.encounters import Futures, Meetings, SharedFutures, run_until
 
 from scuttled.core.membership import cleanup
 from scuttled.core.membership.cleanup import Cleanup
+from scuttled.core.membership.membership import Membership
 from scuttled.core.membership.queries import Inquiry
 from scuttled.core.node import clock_repair, durability
-from scuttled.core.node.timekeeping import Timekeeping
+from scuttled.core.node.node import Node
 from scuttled.core.protocol import session
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.session import Session
@@ -177,11 +178,9 @@ BREAKS = {
     ),
     "no floor": (Meetings, 180, Slots, "collect", _without_floor),
     "no node rejoins": (Meetings, 180, session, "rejoining_end", lambda *clocks: None),
-    "never taken back": (
-        *(Futures, 612, Timekeeping, "may_restamp", lambda self, links, now: False),
-    ),
-    "taken back whatever peers say": (
-        *(Futures, 612, Timekeeping, "may_restamp", lambda self, links, now: self.ahead_ms > 0),
+    "never taken back": (*(Futures, 612, Node, "restamp", lambda self, now, keep=0: None),),
+    "restamped although a link has carried it": (
+        *(Futures, 612, Membership, "shared", property(lambda self: 0)),
     ),
     "the clock claims what is gone": (Futures, 612, _ModelRepair, "replace_state", _claims_all),
     "the clock is not capped": (Futures, 612, _ModelRepair, "replace_state", _claims_the_future),
@@ -193,7 +192,7 @@ BREAKS = {
         lambda self, updates, wall_ms: [] if wall_ms else _write(self, updates, wall_ms),
     ),
     "others' writes are issued as own ones": (
-        *(Futures, 167, _ModelRepair, "__init__", _issues_what_others_wrote),
+        *(Futures, 253, _ModelRepair, "__init__", _issues_what_others_wrote),
     ),
     "the life stays the same": (Futures, 612, Author, "begin_life", _lives_on),
     "a commit below a refused update": (

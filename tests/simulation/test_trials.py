@@ -15,7 +15,6 @@ from scuttled.core.membership.failure_detector import FailureDetector
 from scuttled.core.membership.queries import Queries
 from scuttled.core.node.clock_repair import _ModelRepair
 from scuttled.core.node.node import Node
-from scuttled.core.node.timekeeping import Timekeeping
 from scuttled.core.protocol import link, progress, sender
 from scuttled.core.protocol.messages import Delta
 from scuttled.core.protocol.sender import Sender
@@ -331,7 +330,7 @@ BREAKS = {
         (Targets, "set_addresses", _ends_at_no_name),
     ),
     "I9 a future is never taken back": (
-        *(1, YEARS, (Timekeeping, "may_restamp", _returns(False))),
+        *(1, YEARS, (Node, "restamp", lambda self, now, keep=0: None)),
     ),
     "I3 a clock claims what is still in the future": (
         *(1, YEARS, (_ModelRepair, "replace_state", _claims_the_future)),
