@@ -60,7 +60,7 @@ def test_the_start_is_kept_over_restarts_until_the_node_is_in_touch(fleet, kind,
 
 
 @pytest.mark.parametrize("kind", FOLLOWERS)
-def test_a_node_that_catches_up_skips_what_it_missed_before_the_start(fleet, kind):
+def test_a_member_skips_what_it_missed_before_the_start_only_with_from_now(fleet, kind):
     a, b = fleet.chain("a", "b")
     b.stop()
     write(a, kind, "old")
@@ -70,7 +70,7 @@ def test_a_node_that_catches_up_skips_what_it_missed_before_the_start(fleet, kin
     fleet.time.sleep(1)
     a.resume()
     write(a, kind, "new")
-    assert names([tail.line()]) == ["new"]
+    assert names([tail.line()]) == ["new" if "--from-now" in FOLLOWERS[kind] else "old"]
 
 
 def test_a_start_by_a_clock_that_was_far_ahead_loses_nothing(fleet):
