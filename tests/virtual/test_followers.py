@@ -60,7 +60,7 @@ def test_the_start_is_kept_over_restarts_until_the_node_is_in_touch(fleet, kind,
 
 
 @pytest.mark.parametrize("kind", FOLLOWERS)
-def test_a_member_skips_what_it_missed_before_the_start_only_with_from_now(fleet, kind):
+def test_a_node_that_catches_up_skips_what_it_missed_before_the_start(fleet, kind):
     a, b = fleet.chain("a", "b")
     b.stop()
     write(a, kind, "old")
@@ -70,7 +70,18 @@ def test_a_member_skips_what_it_missed_before_the_start_only_with_from_now(fleet
     fleet.time.sleep(1)
     a.resume()
     write(a, kind, "new")
-    assert names([tail.line()]) == ["new" if "--from-now" in FOLLOWERS[kind] else "old"]
+    assert names([tail.line()]) == ["new"]
+
+
+def test_plain_on_shows_an_event_that_a_member_has_missed(fleet):
+    a, b = fleet.chain("a", "b")
+    b.stop()
+    write(a, "on", "missed")
+    a.stop()
+    tail = b.start().tail("on")
+    fleet.time.sleep(1)
+    a.start()
+    assert names([tail.line()]) == ["missed"]
 
 
 def test_a_start_by_a_clock_that_was_far_ahead_loses_nothing(fleet):
