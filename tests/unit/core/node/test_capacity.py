@@ -6,6 +6,7 @@ import pytest
 from support.scenes import WALL, a_map, a_node, at, default, put, write
 
 from scuttled.core.node.capacity import Capacity
+from scuttled.core.node.catalog import Catalog
 from scuttled.errors import StorageError
 
 
@@ -35,8 +36,9 @@ def test_at_the_limit_writes_are_rejected_and_updates_of_peers_accepted():
 
 def test_a_write_measures_only_its_own_model():
     """All models are measured once a second."""
-    models = mock.MagicMock(wraps={"m": a_map()})
-    capacity = Capacity(models, 10**9)
+    catalog = Catalog(a_map().author)
+    catalog.active = models = mock.MagicMock(wraps={"m": a_map()})
+    capacity = Capacity(catalog, 10**9)
     for _ in range(100):
         capacity.check("m")
     assert models.items.call_count == 1
