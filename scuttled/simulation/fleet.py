@@ -347,6 +347,7 @@ class Fleet:
                 # It may be refused for a moment, or find nothing left to do.
                 if (await daemon.request("restamp")).get("ok", {}).get("ahead_ms"):
                     self.ledger.note(f"restamp is run on {daemon}")
+                    self.ledger.restamped()
 
     async def _not_caught_up(self) -> list[str]:
         """Return which daemons say that they have not caught up, although all are linked."""

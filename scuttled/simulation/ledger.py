@@ -42,6 +42,8 @@ EXCEPTIONS = {
     "machine's next writes count as made when a peer confirms its time.",
     "shared clock": "Keys that it made expire early come back, unless all members shared the error "
     "for a minute",
+    "restamp": "After `scuttled restamp`, a machine that was away for longer than `forget_after` "
+    "can bring back keys that were deleted meanwhile.",
     "lead": "While a clock is ahead, writes of all machines can count as later by that much, up to "
     "`max_clock_skew`.",
     "npm": "npm peers keep keys that have expired or whose model was dropped. They can miss or "
@@ -154,6 +156,7 @@ class Split:
     has_forgotten: bool = False  # `scuttled forget` was run
     outsiders: set[str] = field(default_factory=set)  # had not joined yet, or are programs
     has_merged: bool = False  # a second cluster or a program brought deletions of its own
+    is_restamped: bool = False  # `scuttled restamp` was run before all were in step again
     set_back: set[str] = field(default_factory=set)  # their state was replaced by an older one
 
 
@@ -323,6 +326,10 @@ class Ledger:
         self._splits[-1].has_forgotten |= forgotten
         self._splits[-1].has_merged |= merged
 
+    def restamped(self) -> None:
+        """Record that `scuttled restamp` has rewritten updates."""
+        self._splits[-1].is_restamped = True
+
     def whole(self) -> None:
         """Record that all members are linked."""
         for split in self._splits:
@@ -417,8 +424,19 @@ class Ledger:
         return False
 
     def _may_have_forgotten(self, split: Split) -> bool:
-        duration_s = min(split.until_s, self._now()) - split.since_s
-        return split.has_forgotten or duration_s > self._forget_after_s
+        return split.has_forgotten or self._is_long(split)
+
+    def _is_long(self, split: Split) -> bool:
+        return min(split.until_s, self._now()) - split.since_s > self._forget_after_s
+
+    def _may_be_undone(self, removal: Write) -> bool:
+        """Return True if the exception "restamp" lets a key return after this deletion."""
+        return removal.verb == "del" and any(
+            split.is_restamped
+            and self._is_long(split)
+            and split.since_s - TIE_S < removal.asked_s <= split.until_s
+            for split in self._splits
+        )
 
     # --- the verdict ---
 
@@ -499,6 +517,8 @@ class Ledger:
             return "a value has outlived its TTL"
         outlived = [removal for removal in removals if self._may_outlive(write, removal)]
         later = [other for other in required if self._is_later(other, write)]
+        undone = [removal for removal in removals if self._may_be_undone(removal)]
+        later = [other for other in later if all(self._is_later(other, r) for r in undone)]
         for other in reversed(later):
             # The removal that `write` outlived may have removed `other`, unless that had seen it.
             if write in other.past or all(self._is_later(other, removal) for removal in outlived):

@@ -20,26 +20,7 @@ def run(seed, names=""):
     return run_fleet(seed, named_scenarios(names.split()), run_command)
 
 
-# Faults of the product that are not mended yet: names of stories, and keys of KEPT.
-OPEN = {
-    "outage",
-    "stranded",
-    "a daemon with all its data was not ready while a peer was off",
-    "nodes that had forgotten each other never linked again",
-    "the same, without disks",
-    "the survivor of a pair kept a drop from its replacement",
-    "the restart of a peer without a disk reset a watch",
-    "a daemon with a damaged database said that it had caught up",
-    "a restamp undid a deletion that was made with the right time",
-}
-
-
-def cases(names):
-    fails = pytest.mark.xfail(strict=True)
-    return [pytest.param(name, marks=fails if name in OPEN else ()) for name in names]
-
-
-@pytest.mark.parametrize("story", cases(scenarios.STORIES))
+@pytest.mark.parametrize("story", scenarios.STORIES)
 def test_a_fleet_loses_nothing(story):
     outcome = run(1, f"{story} deleting ttl folds unchecked watching unattended")
     assert not outcome.violation, outcome.violation
@@ -102,7 +83,7 @@ KEPT = {
     "the survivor of a pair kept a drop from its replacement": (1, "replacement"),
     "the restart of a peer without a disk reset a watch": (1, "diskless watching"),
     "a daemon with a damaged database said that it had caught up": (2, "damage"),
-    # Found since.
+    # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,
         "apart future deleting ttl",
@@ -110,7 +91,7 @@ KEPT = {
 }
 
 
-@pytest.mark.parametrize("fault", cases(KEPT))
+@pytest.mark.parametrize("fault", KEPT)
 def test_an_earlier_fault_stays_mended(fault):
     outcome = run(*KEPT[fault])
     assert not outcome.violation, outcome.violation

@@ -322,6 +322,28 @@ def test_only_a_clock_that_all_share_may_end_a_ttl_early(fleet, is_shared, ttl_s
     assert fleet.accepts(None) == may_end
 
 
+@pytest.mark.parametrize(
+    ("away_s", "is_restamped", "later", "may_return"),
+    [
+        (FORGET_AFTER_S, True, "del", True),
+        (FORGET_AFTER_S, False, "del", False),
+        (0, True, "del", False),
+        (FORGET_AFTER_S, True, "set", False),
+    ],
+)
+def test_a_restamp_may_undo_only_deletions_in_a_long_absence(
+    fleet, away_s, is_restamped, later, may_return
+):
+    fleet.do("a", "set", "one")
+    fleet.split()
+    fleet.do("a", later, "two" if later == "set" else None)
+    fleet.now_s += away_s
+    fleet.whole()
+    if is_restamped:
+        fleet.restamped()
+    assert fleet.accepts("one") == may_return
+
+
 # --- watches ---
 
 
