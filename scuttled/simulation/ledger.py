@@ -409,6 +409,9 @@ class Ledger:
         ]
         return self._ends_s(write)[0] <= max([self._now(), *shared])
 
+    def _may_have_ended_early(self, write: Write) -> bool:
+        return self._ends_s(write)[0] > self._now() and self._may_have_expired(write)
+
     def _may_outlive(self, write: Write, removal: Write) -> bool:
         """Return True if the exception "apart" lets `write` outlive a later deletion or TTL."""
         if write in removal.past or removal in self._private:
@@ -443,7 +446,8 @@ class Ledger:
     def judge(self, views: Mapping[str, View], *, compares: bool = True) -> Iterator[str]:
         """Yield what is wrong with the views of all members, taken while they are linked.
 
-        Unless peers `compares` their content, the exception "apart" may apply to only some of them.
+        Unless peers `compares` their content, the exceptions "apart" and "shared clock" may apply
+        to only some of them.
         """
         for member, view in views.items():
             self.saw(member, view)
@@ -453,7 +457,7 @@ class Ledger:
             if key:
                 yield from self._judge_key(key, views, safe, compares=compares)
         yield from self._judge_counter(views, safe)
-        yield from self._judge_events(views, safe)
+        yield from self._judge_events(views, safe, compares=compares)
         for reset in self._resets:
             if not self._may_reset(reset.member):
                 yield f"a watch was reset on {reset.member} at {reset.at_s:.2f} s: {reset.reason}"
@@ -506,6 +510,7 @@ class Ledger:
                 for write in causes
                 for removal in removals
             )
+            may_differ |= not compares and any(map(self._may_have_ended_early, causes))
         if len(shown) > 1 and not may_differ:
             yield f"members differ: {key} is {_describe(shown)}{history}"
 
@@ -558,7 +563,9 @@ class Ledger:
                 sums = without if write in included else sums + without
         return sums
 
-    def _judge_events(self, views: Mapping[str, View], safe: set[Write]) -> Iterator[str]:
+    def _judge_events(
+        self, views: Mapping[str, View], safe: set[Write], *, compares: bool
+    ) -> Iterator[str]:
         emitted = [write for write in self._by_key[""] if write.verb == "emit"]
         clears = [write for write in self._by_key[""] if write.verb == "clear"]
         required = {
@@ -592,7 +599,13 @@ class Ledger:
             for payload, write in first.items():
                 if payload in required and payload not in events:
                     yield f"an event is lost: {write} is not {where}"
-        contents = _group({member: " ".join(sorted(events)) for member, events in kept.items()})
+        may_differ = {w.value for w in emitted if not compares and self._may_have_ended_early(w)}
+        contents = _group(
+            {
+                m: " ".join(sorted(e for e in events if e not in may_differ))
+                for m, events in kept.items()
+            }
+        )
         if len(contents) > 1:
             yield f"members differ: the events are {_describe(contents)}"
 

@@ -97,6 +97,22 @@ def test_an_earlier_fault_stays_mended(fault):
     assert not outcome.violation, outcome.violation
 
 
+# Seeds of faults in the product that are not mended yet.
+OPEN = {
+    "an npm peer keeps a write that is restamped later": 1,
+    "a newcomer shows events that a shared wrong clock has ended": 3,
+    "an npm peer gets a restamped event twice": 11,
+    "a write of an npm peer is lost while all clocks are behind": 15,
+}
+
+
+@pytest.mark.xfail(strict=True)
+@pytest.mark.parametrize("fault", OPEN)
+def test_an_open_fault_is_mended(fault):
+    outcome = run(OPEN[fault], "program npm past future deleting ttl folds")
+    assert not outcome.violation, outcome.violation
+
+
 def test_a_seed_repeats_a_run_with_programs_and_commands(monkeypatch):
     monkeypatch.setattr(scenarios, "PATIENCE_S", 5)
     assert run(1, "program npm backup") == run(1, "program npm backup")

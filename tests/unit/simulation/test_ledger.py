@@ -344,6 +344,15 @@ def test_a_restamp_may_undo_only_deletions_in_a_long_absence(
     assert fleet.accepts("one") == may_return
 
 
+@pytest.mark.parametrize("compares", [True, False])
+def test_only_peers_that_do_not_compare_may_differ_in_a_ttl_that_ended_early(fleet, compares):
+    fleet.do("a", "set", "one", ttl_s=1800)
+    fleet.clock_set("a", 3600)
+    fleet.clocks_shared()
+    fleet.clock_set("a", 0)
+    assert fleet.accepts(None, "one", compares=compares) != compares
+
+
 # --- watches ---
 
 
