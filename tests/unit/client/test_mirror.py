@@ -125,10 +125,10 @@ def test_an_exception_leaves_an_async_block_as_it_is(client, daemon, library):
 
 def test_an_earlier_daemon_with_a_link_is_not_alone_before_it_knows_the_members(client, daemon):
     just_linked = {**STATUS, "uptime_s": 0.1, "peers_up": 1, "peers_configured": 1}
-    waits = iter([error(75, "not synced"), {"ok": {}}])
-    daemon.answers["status"] = ok(**just_linked)
-    daemon.answers["wait"] = lambda request: [next(waits)]
-    with client.mirror("flags/"):
+    statuses = iter([just_linked, just_linked])
+    later = {**just_linked, "uptime_s": 11.0, "members": 2}
+    daemon.answers["status"] = lambda request: [{"ok": next(statuses, later)}]
+    with client.mirror("flags/") as flags:
         asked = [request["op"] for request in daemon.requests]
-    assert asked[-3:] == ["status", "wait", "watch"]
-    assert asked.count("wait") == 2
+        assert flags.is_current
+    assert asked[1:] == ["status", "status", "status", "watch"]
