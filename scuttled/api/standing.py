@@ -31,6 +31,8 @@ class Readiness(NamedTuple):
     standing: Standing
     is_ready: bool  # its state may be used
     missing: str  # what it waits for; "" if it is ALONE or CURRENT
+    # True for an earlier release that has been alone for long. It may be its cluster's last member.
+    may_be_last: bool = False
 
     @classmethod
     def of(cls, status: Mapping[str, Any]) -> Self:
@@ -38,14 +40,16 @@ class Readiness(NamedTuple):
         missing = status.get("catch_up", {}).get("missing", "")
         if "standing" in status:
             return cls(Standing(status["standing"]), status["ready"], missing)
-        has_members = status["members"] > 1
-        if "catch_up" not in status and (has_members or status["peers_configured"]):
+        has_members = status.get("members", 1) > 1
+        if "catch_up" not in status and (has_members or status.get("peers_configured")):
             if not status["peers_up"]:
                 missing = "no other machine is linked"
             elif status["uptime_s"] < BEHIND_S:
                 missing = "it has just started"
+        if not (missing or has_members):
+            return cls(Standing.ALONE, True, "", status.get("uptime_s", 0) >= REDIAL_S)
         if not missing:
-            return cls(Standing.CURRENT if has_members else Standing.ALONE, True, "")
+            return cls(Standing.CURRENT, True, "")
         if has_members:
             return cls(Standing.BEHIND, status["uptime_s"] >= BEHIND_S, missing)
         return cls(Standing.JOINING, status["uptime_s"] >= REDIAL_S, missing)
@@ -56,6 +60,6 @@ class Readiness(NamedTuple):
         `had_state` is True if the copy is from a daemon that held its cluster's state. Its owner
         then knows that a daemon without that state has lost it, even if the daemon does not.
         """
-        if self.is_ready and (self.standing.has_state or not had_state):
+        if self.is_ready and (self.standing.has_state or self.may_be_last or not had_state):
             return ""
         return self.missing or "it has lost its cluster's state, and no machine has dialled it"

@@ -152,10 +152,10 @@ def test_join_says_what_becomes_of_the_data_of_a_machine_that_was_tried_alone(fl
     assert new.cli("join", a.address).stderr == b""
 
 
-def test_join_names_the_models_whose_deletions_are_kept_for_npm_peers(fleet):
+def test_join_says_that_deletions_count_after_a_link_with_an_npm_peer(fleet):
     a, new = fleet.daemon("a"), fleet.daemon("new")
     new.cli("set", "tried", "1")
     peer(new.node, "app")
     new.cli("del", "tried")
     said = " ".join(new.cli("join", a.address).stderr.decode().split())
-    assert "is not deleted there, except for keys of default, which npm peers share" in said
+    assert "keys that were deleted here lately are deleted there, too" in said

@@ -233,7 +233,8 @@ class Trust(Gate):
         """
         self.read()
         for statement in self._statements.values():
-            if self.model.find(statement.slot, wall_ms) is None:
+            may_write = statement.kind in READER_KINDS or not self.model.author.is_reader
+            if may_write and self.model.find(statement.slot, wall_ms) is None:
                 self._write(statement, wall_ms)
 
     def change_key(self) -> None:

@@ -463,10 +463,10 @@ def test_a_backup_from_before_the_first_link_keeps_its_deletions():
 
 
 def test_the_drop_of_a_node_that_has_served_readers_counts_in_a_cluster():
-    node, member = a_node(1, disk=MemoryDisk(node_id(1))), a_node(2)
+    node, member = a_node(1), a_node(2)
     write(member, "older", wall_ms=WALL - 10)
     node.members.model.was_linked = True
-    default(node).drop(WALL)
+    default(node).drop(WALL + 10)
     assert node.join_effects() == ["the drop of default deletes older keys there, too"]
     linked(node, member)
     assert values(default(member)) == {}

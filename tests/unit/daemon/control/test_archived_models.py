@@ -18,7 +18,7 @@ def caller():
 
 
 def archive(caller, name="old"):
-    caller.node.catalog.archive(caller.node.model(name))
+    caller.node._archive(caller.node.model(name))
 
 
 def as_reader(caller, **fields):

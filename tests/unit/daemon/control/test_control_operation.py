@@ -57,7 +57,7 @@ def test_every_operation_that_writes_declares_its_data_type():
     these methods."""
     for op, found in OPERATIONS.items():
         used = names_used(found.run)
-        if used & {"accepted", "forget", "expel", "steps"}:
+        if used & {"accepted", "give_up", "restamp", "expel", "steps"}:
             assert found.writes != NOTHING, f"{op} writes: name its data type in writes=..."
         elif op in {"on", "verify"}:  # some of their fields make them write
             assert callable(found.writes), op

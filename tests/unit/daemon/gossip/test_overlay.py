@@ -45,7 +45,8 @@ class Choice(Neighbours):
         targets = SimpleNamespace(peers=list, peer_of=lambda link: None)
         dialer = SimpleNamespace(targets=targets, redial_full_peers=lambda: self.is_in_need)
         dialer.broken_links = BrokenLinks({})
-        super().__init__(SimpleNamespace(links={}), machine, dialer, links=links)
+        known = SimpleNamespace(lapsed=lambda wall_ms: {})
+        super().__init__(SimpleNamespace(links={}, members=known), machine, dialer, links=links)
         self.dead = {node_id(n): False for n in range(1, members + 1)}
         self.linked = {}
         self.closed = []
@@ -142,7 +143,7 @@ def test_a_member_that_does_not_answer_is_dialled_again_later():
 async def test_a_member_whose_last_link_was_still_closing_is_dialled_again():
     choice = Choice(1, links=1)
     dials = choice.choose(at(0.0))
-    choice._node = SimpleNamespace(links={node_id(1): a_link(1)}, members=SimpleNamespace(known={}))
+    choice._node.links, choice._node.members.known = {node_id(1): a_link(1)}, {}
     await choice._dial(*dials)
     assert choice.choose(at(1.0)) == dials
 
