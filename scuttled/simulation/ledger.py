@@ -51,6 +51,10 @@ EXCEPTIONS = {
     "npm TTL": "A key that all daemons have lost can return from an npm peer, without its TTL.",
     "npm ahead": "npm peers accept any time, so one that receives a write made with a clock that "
     "is ahead keeps it until that time.",
+    "npm restamp": "The same holds for a write that awaits `scuttled restamp`, and npm peers can "
+    "repeat an event that it restamps.",
+    "ended early": "A machine that was not there during such an error can still show these keys "
+    "and events until their end.",
 }
 TIE_S = 2.0
 UNSAVED_S = 2.0
@@ -182,6 +186,7 @@ class Ledger:
         self.writes: list[Write] = []
         self.holdings: defaultdict[str, Holdings] = defaultdict(Holdings)
         self.npm_peers: set[str] = set()
+        self._restamps_s: list[float] = []  # when `scuttled restamp` has rewritten updates
         self.outlived: set[Write] = set()  # those that were accepted by the exception "apart"
         self._by_key: defaultdict[str, list[Write]] = defaultdict(list)
         self._private: set[Write] = set()  # deletions before a first link, and what they deleted
@@ -329,6 +334,7 @@ class Ledger:
     def restamped(self) -> None:
         """Record that `scuttled restamp` has rewritten updates."""
         self._splits[-1].is_restamped = True
+        self._restamps_s.append(self._now())
 
     def whole(self) -> None:
         """Record that all members are linked."""
@@ -388,6 +394,14 @@ class Ledger:
             if clock.member == write.member and clock.since_s <= write.asked_s <= clock.corrected_s
         ]
 
+    def _awaited_restamp(self, write: Write) -> bool:
+        """Return True if a write was made after clocks were ahead, and before the restamp."""
+        return any(
+            clock.error_s > self._skew_s and clock.since_s <= write.asked_s <= at_s <= clock.until_s
+            for clock in self._clocks
+            for at_s in self._restamps_s
+        )
+
     def _ends_s(self, write: Write) -> tuple[float, float]:
         """Return the earliest and the latest time at which the TTL of a write ends."""
         write = write.original or write
@@ -446,8 +460,7 @@ class Ledger:
     def judge(self, views: Mapping[str, View], *, compares: bool = True) -> Iterator[str]:
         """Yield what is wrong with the views of all members, taken while they are linked.
 
-        Unless peers `compares` their content, the exceptions "apart" and "shared clock" may apply
-        to only some of them.
+        Unless peers `compares` their content, the exception "apart" may apply to only some of them.
         """
         for member, view in views.items():
             self.saw(member, view)
@@ -457,7 +470,7 @@ class Ledger:
             if key:
                 yield from self._judge_key(key, views, safe, compares=compares)
         yield from self._judge_counter(views, safe)
-        yield from self._judge_events(views, safe, compares=compares)
+        yield from self._judge_events(views, safe)
         for reset in self._resets:
             if not self._may_reset(reset.member):
                 yield f"a watch was reset on {reset.member} at {reset.at_s:.2f} s: {reset.reason}"
@@ -467,10 +480,11 @@ class Ledger:
     ) -> Iterator[str]:
         writes = self._by_key[key]
         is_kept_by_npm = any(w.ttl_s < inf or w.verb == "drop" for w in writes)  # exception "npm"
-        ahead = {  # exception "npm ahead"
+        ahead = {  # exceptions "npm ahead" and "npm restamp"
             write.value
             for write in writes
             if any(clock.error_s > self._skew_s for clock in self._wrong_clocks(write))
+            or self._awaited_restamp(write)
         }
         shown = _group(
             {
@@ -510,7 +524,7 @@ class Ledger:
                 for write in causes
                 for removal in removals
             )
-            may_differ |= not compares and any(map(self._may_have_ended_early, causes))
+            may_differ |= any(map(self._may_have_ended_early, causes))  # exception "ended early"
         if len(shown) > 1 and not may_differ:
             yield f"members differ: {key} is {_describe(shown)}{history}"
 
@@ -563,9 +577,7 @@ class Ledger:
                 sums = without if write in included else sums + without
         return sums
 
-    def _judge_events(
-        self, views: Mapping[str, View], safe: set[Write], *, compares: bool
-    ) -> Iterator[str]:
+    def _judge_events(self, views: Mapping[str, View], safe: set[Write]) -> Iterator[str]:
         emitted = [write for write in self._by_key[""] if write.verb == "emit"]
         clears = [write for write in self._by_key[""] if write.verb == "clear"]
         required = {
@@ -583,11 +595,15 @@ class Ledger:
         lists = {f"kept on {member}": events for member, events in kept.items()}
         first = {str(write.value): write for write in reversed(emitted)}
         imported = {str(write.value) for write in emitted if write.original}
+        restamped = {str(write.value) for write in emitted if self._awaited_restamp(write)}
         for member in views:
             if (heard := self.holdings[member].heard) is not None:
                 for payload in imported:  # exception "npm"
                     is_by_npm = first[payload].member in self.npm_peers and payload in heard
                     if member in self.npm_peers or is_by_npm:
+                        heard = [*(other for other in heard if other != payload), payload]
+                for payload in restamped.intersection(heard):  # exception "npm restamp"
+                    if member in self.npm_peers:
                         heard = [*(other for other in heard if other != payload), payload]
                 lists[f"run by the listener on {member}"] = heard
         for where, events in lists.items():
@@ -599,7 +615,7 @@ class Ledger:
             for payload, write in first.items():
                 if payload in required and payload not in events:
                     yield f"an event is lost: {write} is not {where}"
-        may_differ = {w.value for w in emitted if not compares and self._may_have_ended_early(w)}
+        may_differ = {w.value for w in emitted if self._may_have_ended_early(w)}
         contents = _group(
             {
                 m: " ".join(sorted(e for e in events if e not in may_differ))
