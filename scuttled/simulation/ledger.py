@@ -53,7 +53,7 @@ EXCEPTIONS = {
     "is ahead keeps it until that time.",
     "npm restamp": "The same holds for a write that awaits `scuttled restamp`, and npm peers can "
     "repeat an event that it restamps.",
-    "ended early": "A machine that was not there during such an error can still show these keys "
+    "ended early": "Other machines, such as one that joins later, can then still show these keys "
     "and events until their end.",
 }
 TIE_S = 2.0

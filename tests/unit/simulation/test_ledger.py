@@ -345,12 +345,12 @@ def test_a_restamp_may_undo_only_deletions_in_a_long_absence(
 
 
 @pytest.mark.parametrize("compares", [True, False])
-def test_only_peers_that_do_not_compare_may_differ_in_a_ttl_that_ended_early(fleet, compares):
+def test_members_may_differ_in_a_ttl_that_a_shared_clock_ended_early(fleet, compares):
     fleet.do("a", "set", "one", ttl_s=1800)
     fleet.clock_set("a", 3600)
     fleet.clocks_shared()
     fleet.clock_set("a", 0)
-    assert fleet.accepts(None, "one", compares=compares) != compares
+    assert fleet.accepts(None, "one", compares=compares)
 
 
 # --- watches ---
