@@ -289,12 +289,9 @@ class SharedConnection(Connection):
 
 
 class _ThreadState(local):
-    """The connections of the present thread, which runs one event loop at a time."""
+    """The connection of the present thread, which runs one event loop at a time."""
 
-    def __init__(self) -> None:
-        # Conditional writes have their own (True), since the daemon may hold them, and with them
-        # all later requests of the connection.
-        self.connections: dict[bool, SharedConnection] = {}
+    connection: SharedConnection | None = None
 
 
 class Client:
@@ -344,7 +341,7 @@ class Client:
         daemon's error, TimedOut, or Unavailable if the daemon closed the connection.
         """
         timeout_s = self.timeout_s if wait_s == -1.0 else wait_s
-        connection = await self._connected(is_conditional=bool(fields.get("if_absent")))
+        connection = await self._connected()
         owner = None if op in _QUICK_OPS and "wait" not in fields else connection
         number = connection.conversation.ask(op, fields, timeout_s, owner)
         try:
@@ -509,19 +506,18 @@ class Client:
 
     # -- the connection
 
-    async def _connected(self, *, is_conditional: bool = False) -> SharedConnection:
+    async def _connected(self) -> SharedConnection:
         """Return this thread's connection. Opens a new one if there is none or it is lost."""
         if self.is_closed:
             raise UsageError("this client was closed")
-        connections = self._thread.connections
-        connection = connections.get(is_conditional)
+        connection = self._thread.connection
         if connection is None or not connection.is_ours or not connection.is_good():
             new = await self.dial()
             # Another task may have connected meanwhile: then use its connection.
-            if self.is_closed or connections.get(is_conditional) is not connection:
+            if self.is_closed or self._thread.connection is not connection:
                 new.abort(Unavailable("this client was closed"))
-                return await self._connected(is_conditional=is_conditional)
-            connections[is_conditional] = connection = new
+                return await self._connected()
+            self._thread.connection = connection = new
             self._connections.add(connection)
         return connection
 

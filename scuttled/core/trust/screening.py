@@ -56,7 +56,7 @@ class Screening:
     def on_link(self, link: Link, *, is_current: bool = False) -> None:
         """Pause a link that is about to come up, unless this node is in touch with its cluster.
 
-        `is_current` is True if the node has caught up in this run.
+        `is_current` is True if the node has caught up in this run, or has begun it alone.
         """
         now = link.received_at
         if not self._key(link):
