@@ -19,6 +19,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from types import FrameType
 from typing import Any, BinaryIO, NoReturn, TypeVar
 
 from scuttled.errors import SOFTWARE, TEMPFAIL, DataError, ScuttledError
@@ -155,12 +156,13 @@ class LimitedProcess:
             with suppress(OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_AS, before)
 
-    def _check_time(self, *_: object) -> None:
+    def _check_time(self, _: int = 0, frame: FrameType | None = None) -> None:
         allowed_s = (CPU_MS_MAX + KEY_CPU_MS_MAX * self._keys) / 1000
         left_s = allowed_s - time.process_time() - self._parent_s
         if left_s > 0:
             signal.setitimer(signal.ITIMER_VIRTUAL, left_s + _GRACE_S)
-        elif not self._is_asking:
+        # jinja2 fails on an error at an instruction without a line, so the next signal raises it.
+        elif not self._is_asking and (frame is None or frame.f_lineno is not None):
             raise _too_slow()
 
     def count_keys(self, count: int) -> None:
