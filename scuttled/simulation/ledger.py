@@ -159,7 +159,7 @@ class Split:
     until_s: float = inf
     has_forgotten: bool = False  # `scuttled forget` was run
     outsiders: set[str] = field(default_factory=set)  # had not joined yet, or are programs
-    has_merged: bool = False  # a second cluster or a program brought deletions of its own
+    has_merged: bool = False  # a second cluster or a program brought its own deletions
     is_restamped: bool = False  # `scuttled restamp` was run before all were in step again
     set_back: set[str] = field(default_factory=set)  # their state was replaced by an older one
 

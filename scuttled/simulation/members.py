@@ -129,7 +129,7 @@ class DaemonMember(Member):
         super().__init__(site, name)
         self.memory = memory
         self.cursor = ""  # the content of its listener's cursor file
-        self.peers: set[str] = set()  # the machines that it was told to dial since its start
+        self.peers: set[str] = set()  # the machines that it was asked to dial since its start
         self._client: ControlClient
         self._streams: list[trio.abc.Stream] = []
         self._listening = trio.CancelScope()

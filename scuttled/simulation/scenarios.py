@@ -624,7 +624,7 @@ class Operator(Fleet):
         self.ledger.damaged(daemon.name)
         self._settled.pop(daemon, None)
         with self._cut_off([daemon]):
-            # A machine that has invited the others has no peers of its own.
+            # A machine that has invited the others has no configured peers.
             await self._start(daemon, self.rng.choice(([], self.daemons)))
             await self._work([daemon], 4)
             await trio.sleep(self.rng.choice((0, COLLECTED_S, checks.READY_S)))

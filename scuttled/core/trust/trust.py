@@ -290,7 +290,7 @@ class Trust(Gate):
                 link.close(refusal.reason, refusal.message)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem if there will soon be no room to admit a node."""
+        """Yield a problem if `_keys` will soon be too full to admit a node."""
         if (count := len(self._statements)) >= STATEMENTS_MANY:
             message = f"{KEYS} has {count:,} rows; at {STATEMENTS_MAX:,}, no new node can join"
             yield Problem("keys", message, "each start with --memory adds rows: use --data DIR")

@@ -351,7 +351,7 @@ def test_a_statement_that_is_years_ahead_is_written_again_as_of_now():
 
 @pytest.fixture
 def full(monkeypatch):
-    """Three members that know each other, and have no room for another statement."""
+    """Three members that know each other, and whose `_keys` is full."""
     a, b, c = map(Keyed, (1, 2, 3))
     a.invites(b)
     a.invites(c)
