@@ -7,18 +7,30 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 EXTRAS = PROJECT["optional-dependencies"]
-FEATURES = EXTRAS.keys() - {"all", "test", "dev"}
+FEATURES = EXTRAS.keys() - {"all", "standard", "test", "dev"}
 
 
-def test_all_names_every_extra_for_users():
-    (requirement,) = EXTRAS["all"]
-    assert set(requirement.removeprefix("scuttled[").removesuffix("]").split(",")) == FEATURES
+def features_of(names):
+    """Return the features that extras such as "standard,plot" install."""
+    found = set(names.split(","))
+    for name in found - FEATURES:
+        (requirement,) = EXTRAS[name]
+        found |= features_of(requirement.removeprefix("scuttled[").removesuffix("]"))
+    return found & FEATURES
 
 
-def test_the_image_has_every_extra_except_plot():
+def test_all_has_every_feature():
+    assert features_of("all") == FEATURES
+
+
+def test_standard_has_every_feature_except_plot():
+    assert features_of("standard") == FEATURES - {"plot"}
+
+
+def test_the_image_has_the_standard_features():
     text = (ROOT / "config" / "Containerfile").read_text("utf-8")
     (names,) = re.findall(r"(?m)^ARG EXTRAS=(.*)", text)
-    assert set(names.split(",")) == FEATURES - {"plot"}
+    assert features_of(names) == features_of("standard")
 
 
 def test_the_manual_lists_every_extra_with_its_packages():
