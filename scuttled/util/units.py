@@ -95,5 +95,5 @@ def natural_key(name: str) -> tuple[list[tuple[str, int, str]], str]:
 
 def format_names(names: Sequence[str]) -> str:
     """Return `a, b, c`, or for many names `a, b, c, d, e and 7 more`."""
-    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
     return f"{', '.join(names[:NAMED_MAX])}{more}"

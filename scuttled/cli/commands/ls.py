@@ -18,7 +18,7 @@ from scuttled.util.units import format_duration
 def ls(
     settings: Settings,
     pattern: str = argument("[PATTERN]", default="", blank=True, complete="patterns"),
-    long: bool = option("-l", "Show value, kind, revision, node and age, too."),
+    long: bool = option("-l", "Show value, kind, revision, node, age and TTL, too."),
     wide: bool = option("--wide", "Do not shorten revisions and values."),
     depth: int | None = option("--depth N", "Group keys at the N-th slash.", POSITIVE),
     count: bool = option("--count", "Show only the number of keys."),
@@ -31,8 +31,8 @@ def ls(
     single key. A backslash makes one of * ? / \ = - literal: 'a\*b' and 'dir\/' are single keys.
 
     On a terminal, KIND is text, json or bytes, and only the end of each revision is shown; --wide
-    and get -l show all of it. In a pipe: lines of KEY, or with -l KEY VALUE REV NODE TIME_MS,
-    separated by tabs; an empty VALUE is "-".
+    and get -l show all of it. If a key expires, TTL is the time that it has left. In a pipe: lines
+    of KEY, or with -l KEY VALUE REV NODE TIME_MS, separated by tabs; an empty VALUE is "-".
 
     Examples:
         scuttled ls
@@ -79,6 +79,13 @@ def ls(
                 "NODE": lambda row: settings.label(row.name, revision(row.rev)[0]),
                 "AGE": lambda r: format_duration(max(now_ms - revision(r.rev)[1], 0) / 1000),
             }
+
+        def ttl(row: KeyRow) -> str | None:
+            left_s = max(row.expires_ms - now_ms, 0) / 1000
+            return format_duration(left_s) if row.expires_ms and row.kind != "deleted" else None
+
+        if long and any(map(ttl, rows[:limit])):
+            cells["TTL"] = ttl
 
         def columns(row: KeyRow) -> list[object]:
             # No column in the middle is empty, since `read` in a shell treats several tabs as one.

@@ -20,6 +20,7 @@ from scuttled.core.models.payload import pack, plain_value
 from scuttled.core.replica.change import (
     BYTES,
     DELETED,
+    EXPIRES,
     JSON,
     KIND_AT,
     KIND_BITS,
@@ -56,13 +57,21 @@ _HOW_TO_WRITE = {
 }
 
 
-def kind_warning(key: str, old: int, new: int) -> str:
-    """Return the warning for a write that has changed the kind of a value.
+def loss_warning(key: str, old: int, new: int) -> str:
+    """Return the warning for a write that has changed a key's kind or removed its TTL, or "".
 
-    Programs get another type then: the text `false` is true in most languages.
+    `old` and `new` are the first bytes of the two changes. With another kind, programs get another
+    type: the text `false` is true in most languages.
     """
-    change = f"'{key:.200}' was {_KIND_NAMES[old]} and is now {_KIND_NAMES[new]}"
-    return f"{change}, so programs get another type; {_HOW_TO_WRITE[old]}"
+    losses = []
+    if (kind := old & KIND_BITS) != new & KIND_BITS:
+        change = f"was {_KIND_NAMES[kind]} and is now {_KIND_NAMES[new & KIND_BITS]}"
+        losses.append(f"'{key:.200}' {change}, so programs get another type; {_HOW_TO_WRITE[kind]}")
+    if old & EXPIRES and not new & EXPIRES:
+        losses.append(
+            f"'{key:.200}' had a TTL and no longer expires; `scuttled set --ttl` sets one"
+        )
+    return "; ".join(losses)
 
 
 class _Branch(dict[str, Any]):
@@ -133,26 +142,27 @@ class Map(Slots, MutableMapping[str, Any]):
         """
         return self.live(key_slot(key), wall_ms)
 
-    def replaced_kinds(
+    def losses(
         self, slots: Sequence[bytes], changes: Sequence[bytes], wall_ms: int
     ) -> dict[int, int]:
-        """Return the old kind, by index, for each change that would give a value another kind.
+        """Find the changes that would give a key another kind, or remove its TTL.
 
-        Every `set` calls this, so a record is decoded only if its kind differs.
+        Returns the first byte of the replaced change, by index. Every `set` calls this, so a record
+        is decoded only if that byte differs.
         """
         replaced = {}
-        written: dict[bytes, int] = {}  # the kinds of earlier changes in `changes`
+        written: dict[bytes, int] = {}  # the first bytes of earlier changes in `changes`
         position_of, entry = self._slots.get, self.log.entry
         for index, slot in enumerate(slots):
-            kind = changes[index][0] & KIND_BITS
+            old = new = changes[index][0]
             if slot in written:
-                if written[slot] != kind:
-                    replaced[index] = written[slot]
+                old = written[slot]
             elif (position := position_of(slot)) is not None:
-                old = entry(position)[0][KIND_AT] & KIND_BITS
-                if old != kind and self.live(slot, wall_ms):
-                    replaced[index] = old
-            written[slot] = kind
+                old = entry(position)[0][KIND_AT]
+            is_lost = (old ^ new) & (KIND_BITS | old & EXPIRES)
+            if is_lost and (slot in written or self.live(slot, wall_ms)):
+                replaced[index] = old
+            written[slot] = new
         return replaced
 
     @property

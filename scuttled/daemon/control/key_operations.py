@@ -11,9 +11,10 @@ from scuttled.api.protocol import Times
 from scuttled.api.rows import ChangeRow, CountRow, KeyRow
 from scuttled.api.watching import split_cursor
 from scuttled.core.models.events import ANY_SOURCE, Events, Listener, check_name, read_cursor
-from scuttled.core.models.map import Map, key_slot, kind_warning
+from scuttled.core.models.map import Map, key_slot, loss_warning
 from scuttled.core.models.payload import check_value
 from scuttled.core.models.registry import MODELS, dump_value
+from scuttled.core.node.catalog import is_dropped
 from scuttled.core.node.node import DEFAULT_MODEL, Node
 from scuttled.core.replica.change import (
     CLEAR,
@@ -122,7 +123,7 @@ def set_(
     if_absent: bool = False,
     if_rev: str = "",
 ) -> Answer:
-    """Set a key. Return its new revision, and a warning if its value had another kind.
+    """Set a key. Return its new revision, and a warning if it has lost its kind or its TTL.
 
     `others` are the keys and values of more `set` requests, whose other fields are the same. If one
     is not valid, none is written.
@@ -143,20 +144,27 @@ def set_(
         slots.append(encoded := key_slot(name))
         number, payload = check_value(kind, data)
         changes.append(make_change(encoded, number, payload, expires_ms))
+    is_created = existing is None or is_dropped(existing)
     target = node.model_to_write(model, Map.data_type, size=sum(map(len, changes)))
     assert isinstance(target, Map)
-    old_kinds = target.replaced_kinds(slots, changes, wall_ms)
+    losses = target.losses(slots, changes, wall_ms)
     records = target.write_all(changes, wall_ms)
     node.accepted(target)
     # Peers whose clocks are further ahead than the TTL will never show the key.
     unseen = node.time.ttl_warning(ttl_ms) if ttl_ms else ""
     warning = {"warning": unseen} if unseen else {}
     author = source_text(node.author.source)
-    answers = [{"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records]
-    for index, old in old_kinds.items():
-        changed = kind_warning(slots[index].decode(), old, changes[index][0] & KIND_BITS)
-        answers[index]["warning"] = f"{changed}; {unseen}" if unseen else changed
-        answers[index]["old_kind"] = KINDS[old]
+    answers: list[dict[str, Any]] = [
+        {"rev": f"{timestamp_of(record)}.{author}", **warning} for record in records
+    ]
+    for index, old in losses.items():
+        new = changes[index][0]
+        lost = loss_warning(slots[index].decode(), old, new)
+        answers[index]["warning"] = f"{lost}; {unseen}" if unseen else lost
+        if (old ^ new) & KIND_BITS:
+            answers[index]["old_kind"] = KINDS[old & KIND_BITS]
+    if is_created:
+        answers[0]["created"] = True
     return Answer(answers[0], (target, target.log.end), answers[1:])
 
 
@@ -496,10 +504,12 @@ def emit(
     kind_number, payload = check_value(kind, value)
     node.durability.check_writable()
     node.capacity.check(model, len(payload))
+    existing = node.models.get(model)
+    created = {"created": True} if existing is None or is_dropped(existing) else {}
     events = _events_model(node, model)
     entry = events.put(name, kind_number, payload)
     node.accepted(events)
-    return Answer({"entry": entry}, (events, events.log.end))
+    return Answer({"entry": entry, **created}, (events, events.log.end))
 
 
 def _on_writes(node: Node, fields: Fields) -> str:

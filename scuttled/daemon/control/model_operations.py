@@ -8,11 +8,11 @@ from scuttled.api import protocol
 from scuttled.api.limits import TTL_MS_MAX
 from scuttled.api.rows import UpdateRow
 from scuttled.core.models import operations as type_operations
-from scuttled.core.models.map import Map, kind_warning
+from scuttled.core.models.map import Map, loss_warning
 from scuttled.core.models.payload import exact
 from scuttled.core.models.registry import MODELS, make_model
 from scuttled.core.node.node import DEFAULT_MODEL, Node
-from scuttled.core.replica.change import CLEAR, DELETED, OPTIONS, Slot, parse
+from scuttled.core.replica.change import CLEAR, DELETED, EXPIRES, OPTIONS, parse
 from scuttled.core.replica.hlc import Author
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.signatures import change_of
@@ -161,7 +161,7 @@ def call(
         node.durability.check_writable(frees=method.frees)
         if not method.frees:
             node.capacity.check(model)
-    old = _slot_to_set(target, operation, args)
+    old = _first_byte(target, operation, args)
     try:
         returned = type_operations.call(target, operation, args)
         result = exact(returned, kinds=False)
@@ -175,17 +175,18 @@ def call(
     # A write that changes nothing may repeat one that is not on disk yet.
     is_write = target.log.end != old_end or (method is not None and method.writes)
     until = (target, target.log.end) if is_write else None
-    if old and (new := _slot_to_set(target, operation, args)) and new.kind != old.kind:
-        warning = kind_warning(args[0], old.kind, new.kind)
+    new = _first_byte(target, operation, args)
+    if old and new and (warning := loss_warning(args[0], old, new)):
         return Answer({"result": result, "warning": warning}, until)
     return Answer({"result": result}, until)
 
 
-def _slot_to_set(model: Scuttlebutt, operation: str, args: Sequence[Any]) -> Slot | None:
-    """Return the slot of the key that a call of a map's `set` names, if that key exists."""
+def _first_byte(model: Scuttlebutt, operation: str, args: Sequence[Any]) -> int:
+    """Return kind and EXPIRES flag of the key that a call of a map's `set` names; else 0."""
     if isinstance(model, Map) and operation == "set" and args and args[0] in model:
-        return model.find(args[0], model.now_ms())
-    return None
+        if slot := model.find(args[0], model.now_ms()):
+            return slot.kind | (EXPIRES if slot.expires_ms else 0)
+    return 0
 
 
 # --- backup and restore ---

@@ -38,8 +38,8 @@ def test_ls_requests_values_only_if_shown_and_del_works_in_batches(daemon, scutt
         scuttled("ls", *args)
     assert [request["values"] for request in daemon.asked("list")] == [False, True, True]
     for number in range(1200):
-        daemon.put(f"k{number}", b"")
-    assert scuttled("del", "--prefix", "k", "--yes").err == "1,200 keys deleted from default\n"
+        daemon.put(f"k/{number}", b"")
+    assert scuttled("del", "--prefix", "k/", "--yes").err == "1,200 keys deleted from default\n"
     assert [len(request["keys"]) for request in daemon.asked("del")] == [500, 500, 200]
 
 

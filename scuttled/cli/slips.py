@@ -1,0 +1,59 @@
+"""Notices command lines that are valid, but probably not what the user meant.
+
+A write reaches all machines in milliseconds. So a person at a terminal is stopped before a likely
+slip. A script may rely on what it does, so it goes on and gets a warning.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+
+from scuttled.cli import output
+from scuttled.cli.context import Settings
+from scuttled.errors import UsageError
+from scuttled.util.units import counted, format_names
+
+# Word processors and chat programs turn `--` into an en dash or an em dash.
+_OPTION = re.compile(r"(--?|[\u2013\u2014]-?)[A-Za-z][\w-]*(=.*)?", re.ASCII | re.DOTALL)
+
+
+def check_arguments(settings: Settings, arguments: Iterable[str]) -> None:
+    """Check that no argument before a `--` looks like an option.
+
+    Raises UsageError on a terminal, and warns elsewhere. There is no hint: pasted, the command with
+    `--` would carry out the slip.
+    """
+    typed = set(settings.words_before_dashes)
+    for word in arguments:
+        if word in typed and _OPTION.fullmatch(word):
+            if settings.can_ask:
+                message = f"no such option {word!r:.60}; if it is data, put -- before the arguments"
+                raise UsageError(message)
+            output.say(
+                f"scuttled: {word!r:.60} is no option, and is taken as data; -- confirms that"
+            )
+            return
+
+
+def say_created(settings: Settings, model: str, verb: str = "created") -> None:
+    """Say that a write has created a model, and name a similar one."""
+    from difflib import get_close_matches  # slow to import
+
+    models = [row["name"] for row in settings.request("model_list")["models"]]
+    others = {name.lower(): name for name in models if name != model}
+    similar = [others[name] for name in get_close_matches(model.lower(), others, 1)]
+    remark = f"; a similar one is {similar[0]}" if similar else ""
+    settings.say(f"scuttled: {verb} model {model}{remark}")
+
+
+def neighbours(prefixes: Sequence[str], keys: Iterable[str]) -> str:
+    """Describe the keys that a prefix takes only because it ends within a word; "" if none.
+
+    `app` takes `app/host` and also `apple`. `app/` and `app-` end at a separator.
+    """
+    whole = tuple(prefix + "/" if prefix[-1:].isalnum() else prefix for prefix in prefixes)
+    taken = [key for key in keys if not key.startswith(whole) and key not in prefixes]
+    if not taken:
+        return ""
+    below = " or ".join(f"{prefix!r:.60}" for prefix in whole[:3])
+    names = format_names([f"{key!r:.60}" for key in taken])
+    return f"{counted(len(taken))} not below {below}: {names}"
