@@ -98,6 +98,32 @@ def write_pair(
     settings.show_one(message, [crt, key], fields)
     if settings.form == "table":
         output.line(f"{key}  readable only by its owner")
+    keep_out_of_git(settings, Path(key))
+
+
+def keep_out_of_git(settings: Settings, key: Path) -> None:
+    """Add a key to the .gitignore beside it, if `git add` would take it."""
+    import re
+
+    from scuttled.system.children import DEVNULL, Child
+
+    # This exits with 0 for an ignored file, and with 128 outside a repository.
+    check = ["git", "check-ignore", "--quiet", "--no-index", f"./{key.name}"]
+    try:
+        if Child(check, cwd=key.parent, stderr=DEVNULL).wait() != 1:
+            return
+    except OSError:  # git is not installed
+        return
+    ignore = key.with_name(".gitignore")
+    pattern = re.sub(r"[][*?\\]", r"\\\g<0>", key.name)
+    try:
+        with open(ignore, "ab") as file:
+            is_complete = not file.tell() or ignore.read_bytes().endswith(b"\n")
+            file.write(b"\n" * (not is_complete) + os.fsencode(f"/{pattern}\n"))
+    except OSError as error:
+        settings.say(f"warning: git would add {key}, and {ignore} is unchanged: {error.strerror}")
+    else:
+        settings.say(f"{key} is in a git repository: added to {ignore}")
 
 
 # --- what `cert check` checks ---

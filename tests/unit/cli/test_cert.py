@@ -8,6 +8,7 @@ from hashlib import sha256
 
 import pytest
 from support.pki import certificate, made_ca
+from support.programs import require, run_program
 from support.volumes import fill, volume
 
 
@@ -128,3 +129,22 @@ def test_check_without_files_checks_the_configured_certificates(cert, tmp_path, 
 def test_a_name_that_no_certificate_can_have_is_refused(cert):
     done = cert("issue", "x" * 65)
     assert (done.code, "for a certificate" in done.err) == (2, True), done.err
+
+
+@pytest.mark.parametrize("ignored", [None, b"*.pyc", b"*.pyc\r\n", b"*.key\n"])
+def test_git_does_not_add_keys_that_are_made_in_a_repository(cert, tmp_path, ignored):
+    require("git")
+    assert not (tmp_path / ".gitignore").exists(), "outside a repository"
+    folder = tmp_path / "repository" / "my keys"
+    folder.mkdir(parents=True)
+    run_program("git", "init", folder.parent)
+    (folder / "a.pyc").touch()
+    if ignored:
+        (folder / ".gitignore").write_bytes(ignored)
+    assert cert("ca", "--dir", str(folder)).code == 0
+    assert cert("issue", "web1", "--dir", str(folder)).code == 0
+    added = run_program("git", "-C", folder, "add", "--all", "--dry-run")[1]
+    assert "web1.crt" in added
+    assert ".key" not in added
+    assert ("a.pyc" in added) == (b"pyc" not in (ignored or b""))
+    assert ((folder / ".gitignore").read_bytes() == ignored) == (ignored == b"*.key\n")
