@@ -136,13 +136,15 @@ def _invoke(args: list[str], settings: "Settings") -> int:
 
 def _to_scuttled_error(error: Exception) -> "ScuttledError":
     """Return the error to report for any exception. An unexpected one is a bug."""
-    from scuttled.errors import SOFTWARE, ScuttledError, Unavailable
+    from scuttled.errors import SOFTWARE, TEMPFAIL, ScuttledError, Unavailable
 
     if isinstance(error, ScuttledError):
         return error
+    # Some causes pass, and the units do not restart a daemon that exits with 69.
+    passing = TEMPFAIL if "serve" in sys.argv and os.environ.get("NOTIFY_SOCKET") else None
     if isinstance(error, MemoryError):
         hint = "free -h; ulimit -v; for a daemon also scuttled doctor, and storage.max_size"
-        return Unavailable("out of memory", hint=hint)
+        return Unavailable("out of memory", code=passing, hint=hint)
     if isinstance(error, ImportError) and error.name in sys.stdlib_module_names:
         message = f"this Python ({sys.executable}) was built without a part that scuttled needs"
         hint = "install scuttled with another Python, such as that of your distribution"
@@ -151,8 +153,7 @@ def _to_scuttled_error(error: Exception) -> "ScuttledError":
         time.time()
     except OverflowError:  # Python counts nanoseconds in 63 bits: not even its logging works then
         message = "the clock of this machine is set beyond the year 2262"
-        # Not exit code 78: systemd would not restart the service, even after the clock is set.
-        return Unavailable(message, hint="timedatectl set-ntp true")
+        return Unavailable(message, code=passing, hint="timedatectl set-ntp true")
     message = f"a bug: {type(error).__name__}: {error}"
     return ScuttledError(message, code=SOFTWARE, hint="run it again with -vv and report the output")
 

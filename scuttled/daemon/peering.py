@@ -332,7 +332,7 @@ class Peering:
                 "would merge both clusters for good, and the later write of each key would win; a "
                 "model that either one has dropped would lose its older keys in both",
                 hint="to merge them: scuttled join --merge LINE; to move only this machine, start "
-                "it with a new state directory (--data)",
+                "it with an empty state directory",
             )
 
     def _on_joined(self, target: Target, peer: Peer) -> None:

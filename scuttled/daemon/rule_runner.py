@@ -151,6 +151,7 @@ class RuleRunner:
         elif is_failure or result in ("failed", "long"):
             if isinstance(rule, OnRule):
                 hint = hint or "scuttled logs"
+            message = message if result == "long" else self._environment.with_sandbox(message)
             self._failures[rule] = (message, hint)
             logger.warning("%s: %s", rule, message)
         elif is_fatal:

@@ -20,6 +20,7 @@ from typing import IO, NamedTuple, TypeVar
 
 import trio
 
+from scuttled.api.services import WHY_CHARS_MAX
 from scuttled.config.settings import Config
 from scuttled.system import systemd, threads
 from scuttled.system.children import BOOT_ID, DEVNULL, PIPE, POLL_S, Child, scuttled_command
@@ -58,6 +59,8 @@ T = TypeVar("T")
 class Environment:
     """The real environment: this machine and its network."""
 
+    service: systemd.Service | None = None  # the unit that runs the daemon; see `find_service`
+
     def __init__(self) -> None:
         self.rng: random.Random = random.SystemRandom()
         self.environ: MutableMapping[str, str] = os.environ
@@ -84,6 +87,23 @@ class Environment:
     def boot_id(self) -> str:
         """Return a text that differs after each reboot, or "" if the kernel has none."""
         return read_proc(Path(BOOT_ID)).strip()[:8]
+
+    def find_service(self, config_file: str | None) -> None:
+        """Set `service`, for a daemon that has read `config_file`."""
+        if service := systemd.own_service(self.environ):
+            has_socket = systemd.GOSSIP in self.inherited
+            self.service = service._replace(config=config_file or "", has_gossip_socket=has_socket)
+
+    def reword(self, hint: str) -> str:
+        """Return a hint as it fits the way in which this daemon is run."""
+        return self.service.reword(hint) if self.service else hint
+
+    def with_sandbox(self, failure: str, chars_max: int = LINE_BYTES_MAX) -> str:
+        """Add the sandbox of the unit, if there is one, to the failure of a user's command."""
+        if self.service is None:
+            return failure
+        note = f" (the sandbox of {self.service.unit} may be the cause)"
+        return failure[: chars_max - len(note)] + note
 
     def signals(self) -> AbstractContextManager[Signals]:
         """Handle the daemon's signals while the context is open."""
@@ -138,7 +158,8 @@ class Environment:
         env = {}
         if check.command:
             env = {**self._variables_for_children(), "SCUTTLED_SOCKET": control_socket}
-        return await check.run(address, timeout_s, _TrioWaiter(limiter), env)
+        why = await check.run(address, timeout_s, _TrioWaiter(limiter), env)
+        return self.with_sandbox(why, WHY_CHARS_MAX) if why and check.command else why
 
     def _variables_for_children(self) -> dict[str, str]:
         return {k: v for k, v in self.environ.items() if not k.startswith(_DAEMON_VARIABLES)}

@@ -1,4 +1,4 @@
-"""systemd integration: readiness, the watchdog, inherited sockets.
+"""systemd integration: readiness, the watchdog, inherited sockets, hints for a service.
 
 Each function reads the environment variables that systemd sets, and does nothing without them. They
 avoid three mistakes that other daemons make: sending READY=1 only when there are peers, so that a
@@ -8,12 +8,17 @@ event loop is stuck; and ignoring LISTEN_PID, so that a child takes the sockets.
 
 import logging
 import os
+import re
 import socket
 import time
 from collections.abc import Mapping, MutableMapping
 from contextlib import suppress
 from pathlib import Path
+from shlex import quote
+from typing import Any, NamedTuple
 
+from scuttled.config.settings import SETTINGS, toml
+from scuttled.system.machine import read_proc
 from scuttled.util.units import format_names
 
 logger = logging.getLogger("scuttled.runtime.systemd")
@@ -21,7 +26,6 @@ logger = logging.getLogger("scuttled.runtime.systemd")
 CONTROL = "control"  # the FileDescriptorName of the control socket
 GOSSIP = "gossip"  # the name of the sockets that peers dial; there may be several (IPv4, IPv6)
 DNS = "dns"  # the name of the UDP and TCP sockets for DNS
-LEFT = "left"  # in RuntimeDirectory=; the units refer to this name, too
 FIRST_FD = 3  # SD_LISTEN_FDS_START
 LISTEN_FDS_MAX = 1024  # descriptors that are examined; a larger number is a mistake
 NUMBER_DIGITS_MAX = 18
@@ -30,8 +34,11 @@ WATCHDOG_S_MIN = 0.05
 UNIT_FOLDERS = ("/etc/systemd/system", "/run/systemd/system")  # where units are enabled
 USER_UNIT_FOLDERS = ("/etc/systemd/user", os.path.expanduser("~/.config/systemd/user"))
 USER_SYSTEMCTL = "systemctl --user"
+SERVICE = "scuttled.service"
+GOSSIP_SOCKET = "scuttled-gossip.socket"
 NOTIFY_TIMEOUT_S = 1.0  # systemd reads at once; if it does not, the daemon continues
 _ONE_SHOT_FIELDS = ("READY=", "STOPPING=", "RELOADING=")  # sent only once, so worth a wait
+_SETTINGS = {setting.flag: setting for setting in SETTINGS}
 
 
 def listens(environ: Mapping[str, str]) -> bool:
@@ -120,11 +127,62 @@ def service_of(cgroups: str) -> tuple[str, str]:
     return service, USER_SYSTEMCTL if "/user.slice" in cgroups else "sudo systemctl"
 
 
+class Service(NamedTuple):
+    """The unit that runs a daemon. `status` and `invite` report these fields."""
+
+    unit: str
+    systemctl: str  # the command that controls it
+    config: str = ""  # the file that it has read, if any
+    has_gossip_socket: bool = False  # the daemon then ignores `gossip.listen`
+
+    @classmethod
+    def of(cls, answer: Mapping[str, Any]) -> "Service | None":
+        """Return the unit that an answer of a daemon names. Later releases may add fields."""
+        fields = answer.get("service")
+        return cls(*(fields[name] for name in cls._fields)) if fields else None
+
+    def reword(self, hint: str) -> str:
+        """Turn a hint `scuttled serve --OPTION VALUE` into the setting and a restart of the unit.
+
+        `serve` would start another node, with the state of the user who types it. Other hints are
+        returned as they are.
+        """
+        match = re.match(r"scuttled serve (--[a-z-]+)(?: '?([^\s,']+))?", hint)
+        if match is None or match[1] not in _SETTINGS:
+            return hint
+        setting = _SETTINGS[match[1]]
+        restart = f"{self.systemctl} restart {quote(self.unit)}"
+        if setting.field == "data":  # the sandbox has to allow the directory, too
+            return "scuttled help state directory"
+        if setting.field == "listen" and self.has_gossip_socket:
+            return f"{self.systemctl} edit {GOSSIP_SOCKET}, to change ListenStream="
+        value = [match[2]] if isinstance(setting.default, list) else match[2] or True
+        file = self.config or "the configuration file"
+        return f"set {setting.path} = {toml(value)} in {file}, then: {restart}"
+
+    def name_settings(self, hint: str) -> str:
+        """Reword the hint of a failed start, in which all options are those of `serve`."""
+
+        def setting(flag: re.Match[str]) -> str:
+            return _SETTINGS[flag[0]].path if flag[0] in _SETTINGS else flag[0]
+
+        return re.sub(r"--[a-z-]+", setting, self.reword(hint))
+
+
+def own_service(environ: Mapping[str, str]) -> Service | None:
+    """Return the unit that runs this process as its daemon, or None if there is none."""
+    # A terminal of a desktop has only INVOCATION_ID, and a container only NOTIFY_SOCKET.
+    if not (listens(environ) and environ.get("INVOCATION_ID")):
+        return None
+    unit, systemctl = service_of(read_proc(Path("/proc/self/cgroup")))
+    return Service(unit or SERVICE, systemctl)
+
+
 def idle_gossip_units(service: str, systemctl: str) -> list[str]:
     """Return the enabled socket units that open the gossip port of a service.
 
-    If its process was given no sockets, these units did not start: systemd gives up on the sockets
-    of a service that fails repeatedly, and a port may be taken.
+    If its process was given no sockets, these units did not start: they were enabled after its
+    start, or a port is taken.
     """
     wanted = {f"FileDescriptorName={GOSSIP}", f"Service={service}"}
     units = set()
@@ -134,21 +192,6 @@ def idle_gossip_units(service: str, systemctl: str) -> list[str]:
                 if wanted <= set(link.read_text("utf-8", "replace").splitlines()):
                     units.add(link.name)
     return sorted(units)
-
-
-def note_leaving(environ: Mapping[str, str], *, leaves: bool) -> None:
-    """Record for the unit's ExecStopPost= whether to close its sockets after the daemon ends.
-
-    They are closed after a `leave`. Otherwise the next connection would start a daemon that its
-    user has stopped. Call this at the start, too, because older units leave the file there.
-    """
-    if folder := environ.get("RUNTIME_DIRECTORY"):  # our units have one
-        with suppress(OSError):
-            left = Path(folder, LEFT)
-            if leaves:
-                left.touch()
-            else:
-                left.unlink()
 
 
 def _adopt(fd: int, name: str) -> socket.socket:

@@ -80,7 +80,8 @@ def test_systemd_has_no_complaints_about_the_units(installed, tmp_path):
     units = [path for path in system.iterdir() if "@" not in path.name]
     environ = {"MANPATH": f"{installed}/share/man", "XDG_RUNTIME_DIR": str(tmp_path)}
     verify = ["systemd-analyze", "verify"]
-    assert _run(*verify, *units, system / "scuttled@one.service", **environ) == ("", "")
+    instances = [system / "scuttled@one.service", system / "scuttled-root@one.service"]
+    assert _run(*verify, *units, *instances, **environ) == ("", "")
     unit = installed / ".config/systemd/user/scuttled.service"
     assert _run(*verify, "--user", "--man=no", unit, **environ) == ("", "")
     for name in ("scuttled.service", "scuttled@.service"):
@@ -91,18 +92,11 @@ def test_systemd_has_no_complaints_about_the_units(installed, tmp_path):
         assert float(exposure[1]) <= EXPOSURE_MAX
 
 
-def test_systemd_has_no_complaints_about_the_units_of_the_manual(installed, tmp_path):
-    """One runs `render`, and one is a drop-in for the daemon, here behind its unit."""
-    program = installed / "program"
-    program.write_text("#!/bin/sh\n")
-    program.chmod(0o755)
-    page = DOCS / "render.md"
-    own = fenced(page, "# /etc/systemd").replace("/usr/local/bin/scuttled", str(program))
+def test_systemd_has_no_complaints_about_the_drop_in_of_the_manual(installed, tmp_path):
     daemon = (installed / "lib/systemd/system/scuttled.service").read_text()
-    for name, text in (("own", own), ("daemon", daemon + fenced(page, "[Service]"))):
-        unit = tmp_path / f"{name}.service"
-        unit.write_text(text)
-        assert _run("systemd-analyze", "verify", "--man=no", unit) == ("", "")
+    unit = tmp_path / "daemon.service"
+    unit.write_text(daemon + fenced(DOCS / "render.md", "[Service]"))
+    assert _run("systemd-analyze", "verify", "--man=no", unit) == ("", "")
 
 
 def _page(path):

@@ -1,6 +1,7 @@
 """A daemon under systemd, with systemd-socket-activate and a notify socket in its place."""
 
 import os
+import re
 import signal
 import socket
 import time
@@ -109,3 +110,19 @@ def test_a_gossip_port_that_outlives_the_daemon_is_never_shut_down(fleet):
             assert a.stop() == 0
             with socket.create_connection((host, int(port))):
                 pass  # taken by the kernel, for a's next run
+
+
+def test_a_rule_and_a_check_that_fail_name_the_sandbox(fleet, systemd, tmp_path):
+    (tmp_path / "a.toml").write_text(
+        '[[on]]\nkeys = ["k"]\nrun = "false"\n[[service]]\nname = "web"\nport = 1\ncheck = "false"'
+    )
+    env = {"NOTIFY_SOCKET": systemd.path, "INVOCATION_ID": "1"}
+    a = fleet.daemon("a", args=["--config", f"{tmp_path}/a.toml"], env=env)
+    until(lambda: b"sandbox of" in a.cli("services", "web", check=False).stdout, "the check")
+    until(lambda: a.cli("set", "k", "v") and re.search("on k: .*sandbox of", a.log()), "the rule")
+
+
+def test_the_hint_for_a_stopped_service_starts_its_unit(fleet, systemd):
+    a = fleet.daemon("a", env={"NOTIFY_SOCKET": systemd.path, "INVOCATION_ID": "1"})
+    a.stop()
+    assert re.search(rb"hint: .*systemctl.* start \S+\.service", a.cli("ls", check=False).stderr)

@@ -42,16 +42,3 @@ def test_peers_and_callers_that_do_not_read_delay_a_stop_by_seconds(fleet):
         assert a.stop() == 0
         assert fleet.time.now_s() - began_s < 3
     assert _closed(c).endswith("a stops"), "other peers get the announcement"
-
-
-def test_after_leave_the_unit_closes_the_sockets_and_after_a_stop_it_does_not(fleet, tmp_path):
-    """Else the next connection to a socket of systemd would start the daemon again."""
-    note = tmp_path / "left"
-    a = fleet.daemon("a", env={"RUNTIME_DIRECTORY": str(tmp_path)})
-    a.cli("leave")
-    assert note.exists()
-    assert a.ended() == 0
-    a.start()
-    assert not note.exists(), "an older unit left it there"
-    assert a.stop() == 0
-    assert not note.exists()

@@ -58,7 +58,8 @@ def invite(
 ) -> Work:
     """Issue an invitation."""
     context.node.author.check_may_write()
-    return Answer((yield from context.daemon.invite(uses, for_ms, context.now)))
+    invitation = yield from context.daemon.invite(uses, for_ms, context.now)
+    return Answer({**invitation, **context.daemon.service_field})
 
 
 @control_operation(writes=NOTHING)

@@ -97,7 +97,7 @@ def status(context: Context) -> Answer:
         "bytes": sum(model["bytes"] for model in models),
         "pid": os.getpid(),
     }
-    return Answer({**fields})
+    return Answer({**fields, **context.daemon.service_field})
 
 
 @control_operation(writes=NOTHING)

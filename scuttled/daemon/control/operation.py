@@ -31,6 +31,7 @@ from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import Instant
 from scuttled.errors import StorageError, UsageError
 from scuttled.system.logs import LogRing
+from scuttled.system.systemd import Service
 from scuttled.system.threads import Step, Steps
 
 # --- the node that an operation acts on, and the daemon around it ---
@@ -58,6 +59,12 @@ class DaemonInterface(NamedTuple):
     log_level: Callable[[], str]
     set_log_level: Callable[[str], None]  # until the next reload
     local_host: Callable[[str], str] = str  # see `service_host.local_host`
+    service: Service | None = None  # the unit of systemd that runs the daemon
+
+    @property
+    def service_field(self) -> dict[str, Any]:
+        """The field `service` of answers, if a unit runs the daemon."""
+        return {"service": self.service._asdict()} if self.service else {}
 
 
 class Context(NamedTuple):

@@ -25,6 +25,7 @@ from scuttled.config.settings import Config
 from scuttled.daemon.http.messages import Answer, Request, error_answer
 from scuttled.errors import NOPERM, ConfigError
 from scuttled.system.environment import Environment
+from scuttled.system.systemd import Service
 from scuttled.system.transport.pki import resolve_path
 from scuttled.system.transport.tls import browser_context
 from scuttled.util.address import is_loopback, parse_address, to_ip
@@ -42,6 +43,10 @@ class Rules(NamedTuple):
     write: bool = False
     hosts: frozenset[str] = frozenset()
     token: str = ""
+    service: Service | None = None  # for hints
+
+    def reword(self, hint: str) -> str:
+        return self.service.reword(hint) if self.service else hint
 
 
 def rejection(
@@ -71,12 +76,14 @@ def rejection(
         elif not _is_own_host(host_of(host), rules, own_address):
             name = quote(host_of(host)[:80])
             hint = f"scuttled serve --http-hosts {name}, to allow it" if host_of(host) else ""
-            return _refusal(421, f"unknown host name {host!r:.80} for this daemon", hint)
+            return _refusal(
+                421, f"unknown host name {host!r:.80} for this daemon", rules.reword(hint)
+            )
     if method in ("GET", "HEAD"):
         return None
     if not rules.write:
         hint = "scuttled serve --http-write, or [http] write"
-        return _refusal(403, "writing over HTTP is disabled", hint)
+        return _refusal(403, "writing over HTTP is disabled", rules.reword(hint))
     if not may_write:
         return _refusal(
             403,
@@ -160,7 +167,7 @@ def read_rules(config: Config, environment: Environment) -> tuple[Rules, ssl.SSL
     callers to this node. Raises ConfigError.
     """
     token = _read_token(config.http_token, environment.environ) if config.http_token else ""
-    rules = Rules(config.http_write, frozenset(config.http_hosts), token)
+    rules = Rules(config.http_write, frozenset(config.http_hosts), token, environment.service)
     remote = [address for address in config.http if not is_loopback(parse_address(address).host)]
     if not remote:
         return rules, None

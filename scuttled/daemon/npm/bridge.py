@@ -205,7 +205,7 @@ class Bridge:
             target = f"{self.target}{{{name:.80}=TYPE}}"
             command = f"scuttled model create {self.bucket}{name:.80} --type TYPE"
             raise RetryLater(
-                f"the part {name!r:.80} has no type: serve --npm ADDR={target}, or {command}"
+                f"the part {name!r:.80} has no type: name it as ADDR={target}, or {command}"
             )
         try:
             return self._open(model.name, model.data_type)

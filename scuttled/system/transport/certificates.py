@@ -322,7 +322,7 @@ def name_fault(leaf: Certificate, name: str) -> str:
     names = ", ".join(leaf.names) or "no name"
     return (
         f"the certificate of '{name}' is for {names}, not for '{name}': "
-        f"issue one (scuttled cert issue {name}), or change the name (serve --name)"
+        f"issue one (scuttled cert issue {name}), or change the name (node.name, --name)"
     )
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from scuttled.cli.commands.install import install as installation
 from scuttled.cli.commands.install.install import system_layout, user_layout
-from scuttled.cli.commands.install.ledger import CHANGED, _as_cant_create, sync_files
+from scuttled.cli.commands.install.ledger import CHANGED, as_cant_create, sync_files
 from scuttled.cli.commands.install.manual_pages import configuration_page
 from scuttled.errors import CantCreate
 
@@ -94,6 +94,14 @@ def test_a_unit_starts_the_program_that_installed_it():
         assert f"\nExecStart={written} serve\n" in texts[layout.units / "scuttled.service"]
         instance = f"\nExecStart={written} serve --config /etc/scuttled/%i.toml\n"
         assert instance in texts[layout.units / "scuttled@.service"]
+        assert not [text for text in texts.values() if "/usr/bin/scuttled" in text]
+
+
+def test_a_dollar_in_the_program_is_doubled_only_where_systemd_expands_it():
+    layout = system_layout(None)
+    unit = installation.files(layout, Path("/opt/${x}/scuttled"))[layout.units / "scuttled.service"]
+    assert "\nExecStart=/opt/${x}/scuttled serve\n" in unit
+    assert " /opt/$${x}/scuttled reload " in unit
 
 
 def test_units_start_the_program_that_the_user_called(monkeypatch, tmp_path):
@@ -132,7 +140,7 @@ def test_a_program_that_services_cannot_access_is_rejected(monkeypatch, tmp_path
 def test_the_hint_after_missing_permission_is_not_the_command_that_failed(monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     for path, helps in ((Path("/etc/x"), True), (tmp_path / "x", False)):
-        with pytest.raises(CantCreate) as failure, _as_cant_create(path):
+        with pytest.raises(CantCreate) as failure, as_cant_create(path):
             raise PermissionError(13, "Permission denied")
         assert ("install --user" in failure.value.hint) is helps
 
@@ -155,7 +163,7 @@ def test_a_program_in_the_cache_of_a_tool_is_rejected(tmp_path):
             continue
         with pytest.raises(CantCreate, match="units fail once that is cleaned") as caught:
             installation.check_not_cached(program)
-        assert caught.value.hint.startswith(f"{tool} 'scuttled[all]")
+        assert caught.value.hint.startswith(f"{tool} 'scuttled[standard]")
 
 
 @pytest.fixture
@@ -164,6 +172,7 @@ def install(scuttled, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_CONFIG_HOME", f"{tmp_path}/config")
     monkeypatch.delenv("XDG_DATA_HOME", raising=False)
+    monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)  # which leads to the real systemd
     return lambda *args: scuttled("install", *args)
 
 
@@ -190,17 +199,94 @@ def test_a_removal_restores_the_prefix(install, tmp_path, user):
     assert (again.out, "nothing is installed there" in again.err) == (b"", True)
 
 
-def test_enabled_units_are_not_removed(install, tmp_path):
-    args = ["--user", "--prefix", str(tmp_path)]
-    install(*args)
-    wants = tmp_path / ".config" / "systemd" / "user" / "default.target.wants"
-    wants.mkdir()
-    (wants / "scuttled.service").symlink_to(wants.parent / "scuttled.service")
-    before = _tree(tmp_path)
-    done = install(*args, "--remove")
+def _enable(top, *links):
+    """Enable units below a prefix. Returns a function that lists what is enabled."""
+    enabled = top / "etc" / "systemd" / "system"
+    for link in links:
+        (enabled / link).parent.mkdir(parents=True, exist_ok=True)
+        (enabled / link).symlink_to("/gone")
+    return lambda: {
+        f"{each.name}/{name}" for each in enabled.iterdir() for name in os.listdir(each)
+    }
+
+
+def test_a_removal_disables_all_our_units_and_no_others(install, tmp_path):
+    install("--prefix", str(tmp_path))
+    foreign = {"multi-user.target.wants/scuttled-backup.service", "a.target.wants/nginx.service"}
+    enabled = _enable(
+        tmp_path,
+        *foreign,
+        "multi-user.target.wants/scuttled@b.service",
+        "multi-user.target.wants/scuttled-root@web.service",
+        "scuttled.service.wants/scuttled-dns.socket",
+        "sockets.target.wants/scuttled@b.socket",
+        "nginx.service.requires/scuttled.service",
+    )
+    assert install("--prefix", str(tmp_path), "--remove").code == 0
+    assert enabled() == foreign
+
+
+def test_an_upgrade_takes_the_sockets_of_enabled_services_out_of_their_target(install, tmp_path):
+    kept = {
+        "multi-user.target.wants/scuttled.service",
+        "scuttled.service.wants/scuttled.socket",
+        "sockets.target.wants/scuttled@on-demand.socket",
+    }
+    old = ["sockets.target.wants/scuttled.socket", "sockets.target.wants/scuttled-dns.socket"]
+    enabled = _enable(tmp_path, *kept, *old)
+    install("--prefix", str(tmp_path))
+    assert enabled() == {*kept, "scuttled.service.wants/scuttled-dns.socket"}
+
+
+def test_an_edited_socket_of_an_earlier_release_gets_a_warning(install, tmp_path):
+    assert "warning" not in install("--prefix", str(tmp_path)).err
+    (tmp_path / "lib/systemd/system/scuttled-gossip.socket").write_text("[Socket]\n")
+    assert "add StopWhenUnneeded=yes" in install("--prefix", str(tmp_path)).err
+
+
+@pytest.fixture
+def calls(install, tmp_path, monkeypatch):
+    """Replace the programs of systemd by ones that note each call, and fail if it has $FAILS."""
+    (tmp_path / "bin").mkdir()
+    log = tmp_path / "bin" / "calls"
+    log.touch()
+    for name in ("systemctl", "loginctl"):
+        fails = 'case "$*" in *"${FAILS:-nothing}"*) exit 1; esac'
+        (tmp_path / "bin" / name).write_text(f'#!/bin/sh\necho {name} "$*" >> {log}\n{fails}\n')
+        (tmp_path / "bin" / name).chmod(0o755)
+    (tmp_path / "run" / "systemd").mkdir(parents=True)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", f"{tmp_path}/run")
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin")
+    monkeypatch.setattr(installation, "LINGERING", tmp_path / "linger")
+    return lambda: log.read_text().splitlines()
+
+
+def test_enabling_for_a_user_starts_the_service_and_turns_on_lingering(install, calls):
+    assert install("--user", "--enable").code == 0
+    steps = [f"systemctl --user {step}" for step in ("enable scuttled", "restart scuttled")]
+    assert calls() == ["systemctl --user daemon-reload", *steps, "loginctl enable-linger"]
+
+
+def test_a_service_that_does_not_start_fails_the_installation(install, calls, monkeypatch):
+    monkeypatch.setenv("FAILS", "restart")
+    done = install("--user", "--enable")
+    assert done.code == 1
+    assert done.err.endswith("hint: journalctl --user -u scuttled -n 20\n")
+
+
+def test_nothing_is_removed_while_the_service_cannot_be_stopped(install, calls, monkeypatch):
+    install("--user")
+    monkeypatch.setenv("FAILS", "stop")
+    done = install("--user", "--remove")
     assert (done.code, done.out) == (1, b"")
-    assert "hint: systemctl --user disable --now scuttled.service\n" in done.err
-    assert _tree(tmp_path) == before
+    assert calls() == ["systemctl --user stop scuttled.service"]
+
+
+def test_systemd_is_left_alone_for_files_below_a_prefix(install, calls, tmp_path):
+    args = ["--user", "--prefix", f"{tmp_path}/other"]
+    assert install(*args, "--enable").code == 2
+    assert [install(*args).code, install(*args, "--remove").code] == [0, 0]
+    assert calls() == []
 
 
 def test_a_terminal_shows_each_path_and_the_next_command(install, tmp_path, monkeypatch):
@@ -208,7 +294,7 @@ def test_a_terminal_shows_each_path_and_the_next_command(install, tmp_path, monk
     done = install("--user")
     assert f"created   {tmp_path}/config/systemd/user/scuttled.service\n" in done.out.decode()
     start = "systemctl --user daemon-reload && systemctl --user enable --now scuttled"
-    assert done.err == f"hint: {start}\n"
+    assert done.err == f"hint: {start} && loginctl enable-linger\n"
 
 
 def _put(top, **texts):

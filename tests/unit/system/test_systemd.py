@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from scuttled.errors import CONFIG
+from scuttled.errors import CONFIG, DATAERR, UNAVAILABLE, USAGE
 from scuttled.system.systemd import (
     DNS,
     FIRST_FD,
     GOSSIP,
-    LEFT,
     idle_gossip_units,
     inherited_sockets,
     notify,
@@ -84,6 +83,7 @@ def test_without_systemd_nothing_is_inherited():
         assert inherited_sockets(environ, 7) == environ == {}
 
 
+NO_RESTART = f"RestartPreventExitStatus={USAGE} {DATAERR} {UNAVAILABLE} {CONFIG}"
 UNITS = Path(__file__).parents[3] / "systemd"
 
 
@@ -95,8 +95,8 @@ def _lines(unit):
 @pytest.mark.parametrize(
     ("unit", "line"),
     [
-        ("scuttled.service", f"RestartPreventExitStatus={CONFIG}"),
-        ("user/scuttled.service", f"RestartPreventExitStatus={CONFIG}"),
+        ("scuttled.service", NO_RESTART),
+        ("user/scuttled.service", NO_RESTART),
         ("scuttled.socket", "FileDescriptorName=control"),
         ("scuttled-gossip.socket", f"FileDescriptorName={GOSSIP}"),
         ("scuttled-gossip.socket", f"ListenStream=[::]:{PORT}"),
@@ -109,10 +109,17 @@ def test_units_have_the_names_and_numbers_of_the_daemon(unit, line):
     assert line in _lines(unit)
 
 
+@pytest.mark.parametrize("unit", sorted(path.name for path in UNITS.glob("*.socket")))
+def test_only_its_service_keeps_a_socket_open(unit):
+    assert "StopWhenUnneeded=yes" in _lines(unit)
+    [wanted] = [line for line in _lines(unit) if line.startswith("WantedBy=")]
+    assert re.fullmatch(r"WantedBy=scuttled(@%i)?\.service", wanted)
+
+
 def test_a_drop_in_adds_to_the_service_what_its_comment_says():
     for drop_in, added in {
         "control-group.conf": ["SystemCallFilter=@chown"],
-        "notify-reload.conf": ["Type=notify-reload", "ExecReload="],
+        "notify-reload.conf": [],
     }.items():
         assert _lines(f"drop-ins/{drop_in}") == added
         text = (UNITS / "drop-ins" / drop_in).read_text(encoding="utf-8")
@@ -120,7 +127,6 @@ def test_a_drop_in_adds_to_the_service_what_its_comment_says():
 
 
 def test_an_instance_differs_from_the_service_only_in_its_places():
-    assert f'"$RUNTIME_DIRECTORY/{LEFT}"' in "\n".join(_lines("scuttled.service"))
     for kind in ("service", "socket"):
         instance = [re.sub("(-|@| of | )%i", "", line) for line in _lines(f"scuttled@.{kind}")]
         once, many = (

@@ -41,10 +41,13 @@ def doctor(
     """
     # Slow to import, and the list of commands in the help imports this module.
     from scuttled.cli.commands.doctor import machine_checks, network_checks
+    from scuttled.system.systemd import Service
 
     context = machine_checks.CheckContext.of(settings, peer)
     checks = (*machine_checks.CHECKS, *network_checks.CHECKS)
     symptoms = in_order(symptom for check in checks for symptom in check(context))
+    if service := Service.of(context.status):
+        symptoms = [symptom._replace(hint=service.reword(symptom.hint)) for symptom in symptoms]
     for symptom in symptoms:
         if settings.json:
             output.emit(symptom._asdict())

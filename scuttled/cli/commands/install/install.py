@@ -5,19 +5,26 @@ import os
 import re
 import stat
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from shlex import quote
+from shlex import join, quote
 from typing import NamedTuple
 
 from scuttled.cli import output
 from scuttled.cli.cli import cli
 from scuttled.cli.commands.completion import SCRIPTS
-from scuttled.cli.commands.install.ledger import LEDGER, sync_files
+from scuttled.cli.commands.install.ledger import (
+    CHANGED,
+    LEDGER,
+    FileResult,
+    as_cant_create,
+    installed_paths,
+    sync_files,
+)
 from scuttled.cli.commands.install.manual_pages import commands_page, configuration_page
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import command, option
-from scuttled.errors import CantCreate, Refused
+from scuttled.errors import CantCreate, Refused, UsageError
 
 # --- where files are installed ---
 #
@@ -29,7 +36,7 @@ HIDDEN_FROM_SERVICES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # no
 
 _PACKAGED = Path(__file__).parents[3] / "systemd"
 _IN_REPOSITORY = Path(__file__).parents[4] / "systemd"
-_PROGRAM = re.compile(r"(?m)^ExecStart=\S+")
+_PROGRAM = re.compile(r"(?<=[= ])/usr/bin/scuttled(?= )")
 
 
 class Layout(NamedTuple):
@@ -102,6 +109,11 @@ def files(layout: Layout, executable: Path) -> dict[Path, str]:
     program = str(executable).replace("\\", r"\\").replace('"', r"\"").replace("%", "%%")
     if re.search(r"[\s'\"\\]", program):
         program = f'"{program}"'
+
+    def written(match: re.Match[str]) -> str:
+        is_argument = match.string[match.start() - 1] == " "  # where systemd expands variables
+        return program.replace("$", "$$") if is_argument else program
+
     man = layout.data / "man"
     texts = {
         layout.config / FILE_NAME: template(),
@@ -112,8 +124,7 @@ def files(layout: Layout, executable: Path) -> dict[Path, str]:
         layout.fish / "scuttled.fish": SCRIPTS["fish"],
     }
     for unit in [*units.glob("*.service"), *units.glob("*.socket")]:
-        text = _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text("utf-8"))
-        texts[layout.units / unit.name] = text
+        texts[layout.units / unit.name] = _PROGRAM.sub(written, unit.read_text("utf-8"))
     for drop_in in (source / "drop-ins").glob("*.conf"):
         texts[layout.package_data / "drop-ins" / drop_in.name] = drop_in.read_text("utf-8")
     if layout.sysusers is not None:
@@ -161,7 +172,7 @@ def check_not_cached(executable: Path) -> None:
             source = {}
         vcs = source.get("vcs_info", {}).get("vcs")
         url = f"{vcs}+{source['url']}" if vcs else source.get("url")
-        package = quote(f"scuttled[all] @ {url}" if url else "scuttled[all]")
+        package = quote(f"scuttled[standard] @ {url}" if url else "scuttled[standard]")
         tool = "pipx install" if "pipx" in executable.parts else "uv tool install"
         raise CantCreate(
             f"{executable} is in the cache {folder}: units fail once that is cleaned",
@@ -187,6 +198,85 @@ def check_accessible(executable: Path) -> None:
             raise CantCreate(message, hint=hint)
 
 
+# --- enabled and running units ---
+
+SERVICE = "scuttled.service"
+SOCKETS = ("scuttled.socket", "scuttled-gossip.socket", "scuttled-dns.socket", "scuttled@*.socket")
+LINGERING = Path("/var/lib/systemd/linger")  # has a file for each user whose units run at boot
+
+
+def run(*command: str, hint: str = "") -> None:
+    """Run a program of systemd, which reports on stderr. Raises Refused if it fails."""
+    from scuttled.system.children import DEVNULL, Child
+
+    output.flush()
+    try:
+        # Our stdout has only the list of files.
+        code = Child(command, shares_terminal=True, stdout=DEVNULL).wait()
+    except OSError as error:
+        raise Refused(f"cannot run {command[0]}: {error.strerror}") from None
+    if code:
+        raise Refused(f"`{join(command)}` failed with exit code {code}", hint=hint)
+
+
+def is_systemd_running(user: bool, environ: Mapping[str, str]) -> bool:
+    """Return whether `systemctl` reaches a manager. It does not while an image is built."""
+    if not user:
+        return os.path.isdir("/run/systemd/system")
+    runtime = environ.get("XDG_RUNTIME_DIR")
+    return bool(runtime) and os.path.isdir(f"{runtime}/systemd")
+
+
+def links_to(layout: Layout, patterns: Sequence[str]) -> list[Path]:
+    """Return the links by which the units with these names are enabled."""
+    folders = [*layout.enabled.glob("*.wants"), *layout.enabled.glob("*.requires")]
+    links = sorted(link for folder in folders for link in folder.glob("*"))  # also broken ones
+    return [link for link in links if any(map(link.match, patterns))]
+
+
+def remove_link(link: Path) -> FileResult:
+    """Do what `systemctl disable` does, which fails without a manager or below a prefix."""
+    with as_cant_create(link):
+        link.unlink()
+        if not any(link.parent.iterdir()):
+            link.parent.rmdir()
+    return FileResult("removed", link)
+
+
+def release_sockets(layout: Layout) -> Iterator[FileResult]:
+    """Take our sockets out of sockets.target, where earlier releases have enabled them, too.
+
+    That target would keep them open when their service is stopped. A socket stays there if its
+    service is not enabled, since that is then started on demand.
+    """
+    for link in links_to(layout, SOCKETS):
+        service = f"{link.stem}.service" if "@" in link.name else SERVICE
+        if link.parent.name == "sockets.target.wants" and links_to(layout, [service]):
+            wanted = layout.enabled / f"{service}.wants" / link.name
+            with as_cant_create(link):
+                wanted.parent.mkdir(exist_ok=True)
+                link.replace(wanted)
+            yield FileResult("removed", link)
+
+
+def start_service(user: bool, systemctl: Sequence[str]) -> None:
+    """Enable the service and its sockets, and start or restart it. Raises Refused."""
+    if not user:
+        run("systemd-sysusers")
+    run(*systemctl, "daemon-reload")
+    sockets = [] if user else ["scuttled.socket", "scuttled-gossip.socket"]
+    run(*systemctl, "enable", *sockets, "scuttled")
+    # Not `enable --now`: a socket does not start while its service runs.
+    log = join(["journalctl", *systemctl[1:], "-u", "scuttled", "-n", "20"])
+    run(*systemctl, "restart", "scuttled", hint=log)
+    if user:
+        from getpass import getuser
+
+        if not (LINGERING / getuser()).exists():
+            hint = join(["sudo", "loginctl", "enable-linger", getuser()])
+            run("loginctl", "enable-linger", hint=hint)
+
+
 # --- the command ---
 
 
@@ -197,15 +287,16 @@ def install(
     prefix: str | None = option(
         "--prefix P", "Install below P [/usr/local]; with --user, the home."
     ),
-    remove: bool = option("--remove", "Remove installed files that are unchanged."),
+    enable: bool = option("--enable", "Also start the service, now and at each boot."),
+    remove: bool = option("--remove", "Stop and disable the units; remove unchanged files."),
 ) -> None:
     """Install units, configuration, man pages and completions.
 
     Lists each path as created, replaced or kept. Files that someone has changed are never replaced
-    or removed. The units start the same program that this command was run as. Nothing is started,
-    enabled or reloaded; the command for that is shown at the end. The configuration is
-    /etc/scuttled/scuttled.toml, or P/etc/scuttled/scuttled.toml below another prefix. In a pipe:
-    lines of STATE PATH REASON.
+    or removed. The units start the same program that this command was run as. Nothing is started
+    without --enable, which also opens port 7960 for other machines, or with --user turns on
+    lingering. The configuration is /etc/scuttled/scuttled.toml, or P/etc/scuttled/scuttled.toml
+    below another prefix. In a pipe: lines of STATE PATH REASON.
 
     Examples:
         scuttled install --prefix ./packaged
@@ -215,34 +306,62 @@ def install(
     """
     root = Path(prefix).absolute().resolve() if prefix else None
     layout = user_layout(root, settings.environ) if user else system_layout(root)
+    ledger = layout.package_data / LEDGER
+    systemctl = ["systemctl", "--user"] if user else ["systemctl"]
+    # Whether the systemd of this machine or user reads these folders.
+    is_live = root is None or (not user and layout.enabled == system_layout(None).enabled)
+    if enable and remove:
+        raise UsageError("--enable cannot be used with --remove")
+    if enable and not is_live:
+        raise UsageError(f"--enable cannot be used with --prefix: systemd does not read {root}")
+
+    def show(results: Iterable[FileResult]) -> list[FileResult]:
+        """Report each file at once, so that an error follows the list of finished files."""
+        shown = []
+        for result in results:
+            state, path, reason = result
+            fields = {"state": state, "path": str(path), "reason": reason}
+            message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
+            settings.show_one(message, fields.values(), fields)
+            shown.append(result)
+        output.flush()
+        return shown
+
     if remove:
-        if enabled := sorted({link.name for link in layout.enabled.glob("*.wants/scuttled*")}):
-            disable = "systemctl --user disable --now" if user else "systemctl disable --now"
-            raise Refused(
-                f"nothing removed: {', '.join(enabled)} would still start at the next boot",
-                hint=f"{disable} {' '.join(enabled)}",
-            )
-        texts = {}
-    else:
-        executable = called_program()
-        if root is None:
-            if not user:
-                check_accessible(executable)
-            check_not_cached(executable)
-        texts = files(layout, executable)
-    count = 0
-    # Each file is reported at once, so that an error follows the list of finished files.
-    for state, path, reason in sync_files(texts, layout.package_data / LEDGER, layout.roots):
-        count += 1
-        fields = {"state": state, "path": str(path), "reason": reason}
-        message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
-        settings.show_one(message, fields.values(), fields)
-    output.flush()
-    if not count:
-        settings.say(f"scuttled: nothing is installed there ({layout.package_data} lists no files)")
-    if root is None and not remove:
-        start = "systemctl --user daemon-reload && systemctl --user enable --now scuttled"
+        paths = [path for path in installed_paths(ledger, layout.roots) if path.exists()]
+        units = [path.name.replace("@.", "@*.") for path in paths if path.parent == layout.units]
+        is_running = is_live and is_systemd_running(user, settings.environ)
+        if units and is_running:
+            run(*systemctl, "stop", *units, hint="" if user else "run it as root (sudo)")
+        if show(map(remove_link, links_to(layout, units))) and is_live and not is_running:
+            settings.say(f"warning: nothing was stopped: {join(systemctl)} reaches no systemd")
+        if not show(sync_files({}, ledger, layout.roots)):
+            folder = layout.package_data
+            settings.say(f"scuttled: nothing is installed there ({folder} lists no files)")
+        if units and is_running:
+            run(*systemctl, "daemon-reload")
+        return
+
+    executable = called_program()
+    if root is None or enable:
         if not user:
-            start = "systemd-sysusers && systemctl daemon-reload"
-            start += " && systemctl enable --now scuttled.socket scuttled"
+            check_accessible(executable)
+        check_not_cached(executable)
+    for _, path, reason in show(sync_files(files(layout, executable), ledger, layout.roots)):
+        if reason == CHANGED and path.suffix == ".socket" and path.is_file():
+            if b"StopWhenUnneeded" not in path.read_bytes():
+                settings.say(
+                    f"warning: {path} would start a stopped daemon again: add "
+                    "StopWhenUnneeded=yes to [Unit], and remove sockets.target from WantedBy="
+                )
+    show(release_sockets(layout))
+    call = join(systemctl)
+    if enable:
+        start_service(user, systemctl)
+        settings.say("scuttled.service is running, and starts at each boot")
+    elif root is None and links_to(layout, [SERVICE]):
+        settings.say(f"hint: {call} daemon-reload && {call} restart scuttled")
+    elif root is None:
+        start = f"{call} daemon-reload && {call} enable --now scuttled"
+        start = f"{start} && loginctl enable-linger" if user else f"systemd-sysusers && {start}"
         settings.say(f"hint: {start}")

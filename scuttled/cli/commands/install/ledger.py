@@ -47,7 +47,7 @@ def sync_files(
     def save_ledger() -> None:
         known = {name: sorted(sums) for name, sums in written.items()}
         text = json.dumps({"v": 1, "files": known, "folders": folders}, indent=1)
-        with _as_cant_create(ledger):
+        with as_cant_create(ledger):
             _write(ledger, f"{text}\n")
 
     obsolete = sorted(written.keys() - set(map(str, files)))
@@ -55,7 +55,7 @@ def sync_files(
     # Record in the ledger what is about to be written.
     if files:
         for path, text in files.items():
-            with _as_cant_create(path):
+            with as_cant_create(path):
                 checksum = _file_checksum(path)
             if checksum is None or checksum in written.get(str(path), ()):
                 written.setdefault(str(path), set()).add(_checksum(text.encode()))
@@ -65,7 +65,7 @@ def sync_files(
 
     # Write the files that are missing or outdated.
     for path, text in files.items():
-        with _as_cant_create(path):
+        with as_cant_create(path):
             checksum = _file_checksum(path)
             if checksum == _checksum(text.encode()):
                 result = FileResult("kept", path)
@@ -80,7 +80,7 @@ def sync_files(
     for name in obsolete:
         path = Path(name)
         known_checksums = written.pop(name)
-        with _as_cant_create(path):
+        with as_cant_create(path):
             with suppress(FileNotFoundError, NotADirectoryError):
                 os.unlink(temporary_path(path))
             checksum = _file_checksum(path)
@@ -95,11 +95,16 @@ def sync_files(
         return
 
     # Nothing is installed any more.
-    with _as_cant_create(ledger):
+    with as_cant_create(ledger):
         ledger.unlink(missing_ok=True)
     for folder in sorted(folders, key=len, reverse=True):
         with suppress(OSError):  # it has other files, or is gone
             os.rmdir(folder)
+
+
+def installed_paths(ledger: Path, roots: Sequence[Path]) -> list[Path]:
+    """Return the files that earlier runs have installed. Raises CantCreate."""
+    return [*map(Path, _read_ledger(ledger, roots)[0])]
 
 
 def _read_ledger(ledger: Path, roots: Sequence[Path]) -> tuple[dict[str, set[str]], list[str]]:
@@ -108,7 +113,7 @@ def _read_ledger(ledger: Path, roots: Sequence[Path]) -> tuple[dict[str, set[str
     Raises CantCreate if the ledger is damaged, since it is then unknown which files are ours, and
     if it lists a path outside `roots`: it may be forged.
     """
-    with _as_cant_create(ledger):
+    with as_cant_create(ledger):
         try:
             data = ledger.read_bytes()
         except FileNotFoundError:
@@ -159,7 +164,7 @@ def _missing_folders(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def _as_cant_create(path: Path) -> Iterator[None]:
+def as_cant_create(path: Path) -> Iterator[None]:
     """Turn an OSError in the block into a CantCreate that says what failed at `path`, and why."""
     try:
         yield

@@ -56,7 +56,7 @@ function showDaemon() {
   const isAway = away > 3 * POLL_MS && away > 2000;
   document.body.classList.toggle("stale", isAway);
   const problems = isAway
-    ? [{ words: `the daemon has not answered for ${age(away)}; this is its last known state`, hint: "scuttled serve" }]
+    ? [{ words: `the daemon has not answered for ${age(away)}; this is its last known state`, hint: "scuttled doctor" }]
     : [...(status?.diagnoses ?? [])].sort((a, b) => (b.code === "silent") - (a.code === "silent"));
   syncChildren(byId("problems"), problems, () => problemLine(), (line, problem) => {
     setText(line.children[0], problem.words === status?.summary && !isAway ? "" : escaped(problem.words)); // it is the headline
