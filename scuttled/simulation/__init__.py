@@ -31,3 +31,21 @@ the same bytes at the same times, in any process.
 `tests/support/nodes` runs nodes and links without I/O. That is much faster, so it searches for rare
 gaps in the rules of replication.
 """
+
+from scuttled.simulation.history import Violation
+from scuttled.simulation.trial import SAFETY_S, Outcome, Plan, Summary, Trial, run_many, run_one
+from scuttled.simulation.world import ALL, DESCRIPTIONS, Faults
+
+__all__ = [
+    "ALL",
+    "DESCRIPTIONS",
+    "SAFETY_S",
+    "Faults",
+    "Outcome",
+    "Plan",
+    "Summary",
+    "Trial",
+    "Violation",
+    "run_many",
+    "run_one",
+]

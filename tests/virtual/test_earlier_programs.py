@@ -9,10 +9,23 @@ import pytest
 import trio
 import trio.testing
 
-from scuttled import Clock, Doubt, Log, Map, Scuttlebutt, Seal, Update, new_author, replicate
+from scuttled import (
+    Clock,
+    Doubt,
+    Log,
+    Map,
+    Scuttlebutt,
+    Seal,
+    StateDirectory,
+    Update,
+    new_author,
+    replicate,
+)
 from scuttled.cli.commands.backup.import_models import plain_state
+from scuttled.cli.context import Settings
 from scuttled.client import Client, Row, Stream
 from scuttled.core.models.registry import MODELS
+from scuttled.core.replica.change import TEXT, make_change
 from scuttled.core.slots import Slots
 from scuttled.errors import Refused
 
@@ -162,3 +175,69 @@ def test_an_export_by_an_older_command_keeps_objects_that_look_like_its_own_form
     """It called the state exact, and had it as a newer daemon gives it."""
     state = [{"kind": "temp", "value": 21}, {"kind": "json", "value": "text"}]
     assert plain_state("log", state) == [{"kind": "temp", "value": 21}, "text"]
+
+
+# --- programs of releases 0.2.0 and 0.3.0 --------------------------------------------------------
+
+
+def test_commands_after_an_event_read_the_events_unless_they_name_other_keys(daemon):
+    daemon.cli("set", "deploy/version", "7")
+    daemon.cli("set", "svc/web", "up")
+    daemon.cli("emit", "deploy", "v1")
+    event = daemon.text("-m", "events", "ls").strip()
+    after_event = Settings({}).variables_for_handler("events", "events")
+    for line, expected in {
+        "ls": event,
+        "ls deploy/": event,
+        f"get {event}": "v1",
+        "get deploy/version": "7",
+        "ls svc/": "svc/web",
+        "export --tsv": "deploy/version\t7\nsvc/web\tup",
+    }.items():
+        _, out, err = daemon.run(*line.split(), env=after_event)
+        assert out.strip() == expected, line
+        assert ("for keys: -m default" in err) == (expected in (event, "v1")), line
+
+
+def test_an_included_file_calls_a_function_that_its_template_does_not(daemon, tmp_path):
+    (tmp_path / "inner").write_text("{{ services('web') }} {{ service_names() }}")
+    (tmp_path / "outer").write_text("{% include 'inner' %}")
+    assert daemon.text("render", str(tmp_path / "outer"), "-") == "[] []"
+
+
+@pytest.mark.parametrize("is_folded", [False, True])
+def test_a_disclaimed_source_stays_lowered_after_a_restart(tmp_path, is_folded):
+    one, other = Longest("a", new_author()), Longest("a", new_author())
+    updates = [writer.local_update("a") for writer in (one, other)]
+    times = {update.source: update.timestamp for update in updates}
+    source = updates[0].source
+    with StateDirectory(tmp_path / "state") as state:
+        model = state.open(Map, "default")
+        for entry in times.items():
+            assert model.clock.rise(*entry)
+        if is_folded:
+            model.fold(times)
+        assert model.folded == Clock(times if is_folded else {})
+    with StateDirectory(tmp_path / "state") as state:
+        state.open(Map, "default").disclaim(source, 5)
+    with StateDirectory(tmp_path / "state") as state:
+        assert state.open(Map, "default").clock.unfolded() == times | {source: 5}
+
+
+def test_an_expired_slot_is_revived_by_its_name():
+    model = Map()
+    for key in (b"a", b"b", b"c"):
+        model.write(make_change(key, TEXT, b"", model.now_ms() + 3_600_000), model.now_ms())
+    model.expire(model.now_ms() + 7_200_000)
+    model.revive(b"a")
+    model.revive(slot=b"b")
+    assert [lease.slot for lease in model.ended()] == [b"c"]
+
+
+def test_deletions_that_are_shed_raise_the_floor_unless_the_node_was_alone():
+    for alone in (True, False):
+        model = Map()
+        model["k"] = 1
+        del model["k"]
+        assert model.shed_deletions(alone=alone)
+        assert len(model.floor) == (0 if alone else 1)

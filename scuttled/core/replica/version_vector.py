@@ -18,7 +18,7 @@ from scuttled.core.replica.update import Source, Stamp, stamp
 
 
 class Clock:
-    """{source: timestamp in ticks}. Its coverage only grows."""
+    """{source: timestamp in ticks}. Its coverage only grows, except by `drop`."""
 
     __slots__ = ("_advanced", "_known", "_times", "folded", "folded_at", "folds", "revision")
 
@@ -86,6 +86,21 @@ class Clock:
     def advance(self, source: Source, timestamp: int) -> bool:
         """Cover `source` up to `timestamp`. Returns False if the clock already did."""
         return self.merge(((source, timestamp),))
+
+    rise = advance  # its name in release 0.2.0
+
+    def drop(self, source: Source) -> None:
+        """Stop covering a source. This is safe: a clock may claim less than the state holds."""
+        if not self[source]:
+            return
+        # The name of a fold would still cover the source, so the lists replace the names.
+        times = {s: time for s, time in self.unfolded().items() if s not in self.folds.by_name}
+        times.pop(source, None)
+        self.revision += 1
+        self._times = times
+        self._advanced = dict.fromkeys(times, self.revision)
+        self.folded = set()
+        self.folded_at = self.revision  # storage replaces its entries
 
     def merge(self, times: Iterable[tuple[Source, int]]) -> bool:
         """Set each source to the greater of both times. Returns True if any of them advanced."""

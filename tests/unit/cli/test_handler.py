@@ -49,10 +49,14 @@ def test_a_failure_and_the_next_success_are_reported_as_json(daemon, scuttled):
 @pytest.mark.parametrize(
     ("data_type", "inherited", "as_outside"),
     [
-        ("events", ["emit", "on", "call"], ["get k", "set", "del", "ls", "watch", "export"]),
+        (
+            "events",
+            ["emit", "on", "call", "get", "ls", "watch", "export"],
+            ["set", "del", "import", "render", "wait"],
+        ),
         ("map", ["get k", "get", "set", "del", "ls", "watch"], ["emit", "on"]),
         ("doc", ["get k", "get", "call"], ["set", "emit"]),
-        ("value", ["get", "get changed", "call"], ["get k", "set", "emit"]),
+        ("value", ["get", "get changed", "call"], ["set", "emit"]),
     ],
 )
 @pytest.mark.parametrize("outside", ["", "mine"])
@@ -63,7 +67,7 @@ def test_a_command_in_a_handler_uses_its_model_if_it_fits(
     settings = Settings({**environ, "SCUTTLED_KEY": "changed"})
     for line in (*inherited, *as_outside):
         command, _, key = line.partition(" ")
-        settings.choose_model(command, key or None)
+        settings.choose_model(command, {"key": key or None})
         assert settings.named_model == ("m" if line in inherited else outside), line
 
 
@@ -72,7 +76,7 @@ def test_a_handler_can_name_another_model():
     by_variable, by_option = Settings({**environ, "SCUTTLED_MODEL": "m"}), Settings(environ)
     by_option.model = "events"
     for settings in (by_variable, by_option):
-        settings.choose_model("ls", None)
+        settings.choose_model("ls", {})
     assert (by_variable.model, by_option.model) == ("m", "events")
 
 

@@ -42,6 +42,14 @@ def render(daemon, template):
     return text
 
 
+@pytest.mark.parametrize("name", ["services", "service_names"])
+def test_a_later_function_is_an_undefined_variable_unless_it_is_called(render, name):
+    assert render(f"{{{{ {name} | default('none') }}}} {{{{ {name} is defined }}}}") == "none false"
+    assert render(f"{{{{ {name} is defined }}}}{{{{ {name}('web') if false else '' }}}}") == "true"
+    with pytest.raises(DataError, match=f"'{name}' is undefined"):
+        render(f"{{{{ {name} }}}}")
+
+
 def test_a_template_reads_the_state(render):
     for source, text in (
         ('{{ get("svc/web/1") }}\n', "10.0.0.1:80\n"),

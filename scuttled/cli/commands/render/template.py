@@ -25,6 +25,7 @@ from typing import Any
 
 import jinja2
 import jinja2.ext
+import jinja2.nodes
 
 from scuttled.api.patterns import escaped
 from scuttled.api.services import check_service_name
@@ -49,12 +50,30 @@ Stamp = tuple[int, ...]  # differs whenever the file was changed; () if there is
 Reads = dict[str, set[str]]  # the patterns that a template has read, by model
 
 
+# Functions that release 0.2.0 lacked. Its templates may use such a name as an optional variable,
+# so it is defined only if the template calls it. Each new function belongs here.
+_LATER_FUNCTIONS = ("services", "service_names")
+
+
+class _UndefinedFunction(jinja2.StrictUndefined):
+    """An undefined variable that can still be called, as by an included file."""
+
+    jinja_pass_arg = None  # jinja2 looks this up before each call
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        super().__init__(name=function.__name__)
+        self._function = function
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        return self._function(*args, **options)
+
+
 class StateTemplate:
     """A template file with all files that it includes. `render` returns its current text."""
 
     # The methods that templates may call.
     functions: tuple[str, ...] = ("get", "exists", "items", "keys", "names", "env", "fail")
-    functions += ("services", "service_names")
+    functions += _LATER_FUNCTIONS
 
     def __init__(self, path: str, *, model: str, environ: Mapping[str, str]) -> None:
         """Create a template that reads `model` where it names no other.
@@ -78,6 +97,7 @@ class StateTemplate:
         self._environ = environ
         self._stamps: dict[str, Stamp] = {}  # by path, for the files of the last rendering
         # Only a child fills the following, so each rendering begins with empty ones.
+        self._text = ""  # of the first template
         self._cache: dict[tuple[object, ...], Any] = {}  # answers of the daemon
         self._seen: dict[str, set[str]] = {}  # the keys that were found, by model
         self._listers: dict[tuple[str, bool], KeyLister] = {}  # by model, and if it has values
@@ -178,7 +198,11 @@ class StateTemplate:
     def _evaluate(self, engine: jinja2.Environment) -> bytes:
         try:
             with self._process.limits():
-                text = engine.get_template(os.path.basename(self.path)).render()
+                template = engine.get_template(os.path.basename(self.path))
+                called = _called_functions(engine, self._text)
+                for function in {*_LATER_FUNCTIONS} - called:
+                    engine.globals[function] = _UndefinedFunction(getattr(self, function))
+                text = template.render()
                 return text.encode("utf-8", "surrogateescape")
         except (DataError, Refused) as error:
             raise DataError(f"{self._location(error)}: {error.message}", hint=error.hint) from None
@@ -208,10 +232,13 @@ class StateTemplate:
         if source is None:
             return None
         try:
-            return source.decode("utf-8-sig"), path, lambda: True
+            text = source.decode("utf-8-sig")
         except UnicodeDecodeError as error:
             line = source[: error.start].count(b"\n") + 1
             raise jinja2.TemplateSyntaxError("not UTF-8", line, name, path) from None
+        if path == self.path:
+            self._text = text
+        return text, path, lambda: True
 
     def _location(self, error: BaseException) -> str:
         """Return `path:line` of the innermost template line that `error` came through."""
@@ -336,6 +363,14 @@ class StateTemplate:
                 patterns.discard(pattern)
                 raise
         return self._cache[cache_key]
+
+
+def _called_functions(engine: jinja2.Environment, text: str) -> set[str]:
+    """Return the names that a template calls; none if it mentions no later function."""
+    if not any(name in text for name in _LATER_FUNCTIONS):
+        return set()
+    callees = (call.node for call in engine.parse(text).find_all(jinja2.nodes.Call))
+    return {callee.name for callee in callees if isinstance(callee, jinja2.nodes.Name)}
 
 
 def _read_source(path: str) -> bytes:
