@@ -60,6 +60,7 @@ class AsyncioWaiting:
         self.in_thread = asyncio.to_thread  # a cancellation does not wait for the thread
         self.now_s = asyncio.get_running_loop().time
         self.deadline = asyncio.timeout  # raises TimeoutError; None: never
+        self._process = os.getpid()
 
     async def wait_ready(self, sock: socket, *, to_write: bool) -> None:
         """Wait until `sock` is readable, or writable if `to_write`, or until `wake` is called."""
@@ -74,9 +75,10 @@ class AsyncioWaiting:
         try:
             await self._is_ready.wait()
         finally:
-            loop.remove_reader(fd)
-            if to_write:
-                loop.remove_writer(fd)
+            if self._process == os.getpid():  # a forked child shares its parent's epoll set
+                loop.remove_reader(fd)
+                if to_write:
+                    loop.remove_writer(fd)
 
     def wake(self) -> None:
         self._is_ready.set()
@@ -191,8 +193,8 @@ class SharedConnection(Connection):
         self._waiters: dict[int, asyncio.Event | trio.Event] = {}
 
     def __del__(self) -> None:
-        if hasattr(self, "_sock"):  # false if `__init__` did not get that far
-            self._sock.close()
+        if hasattr(self, "_inode"):  # false if `__init__` did not get that far
+            self._close()
 
     @property
     def is_ours(self) -> bool:
@@ -440,6 +442,7 @@ class Client:
         feed = MirrorFeed(prefix, model, self.timeout_s or TIMEOUT_S)
         client = type(self)(self._paths, feed.timeout_s)
         waiting = current_waiting()
+        process = os.getpid()
 
         async def connected() -> SharedConnection:
             connection = await client._connected()
@@ -448,7 +451,7 @@ class Client:
 
         async def follow(connection: SharedConnection | None) -> None:
             try:
-                while True:
+                while process == os.getpid():  # a forked child may go on with the event loop
                     try:
                         connection = connection or await connected()
                         await connection.exchange(feed.advance(waiting.now_s()))

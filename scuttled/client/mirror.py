@@ -26,7 +26,7 @@ have sent all of them yet.
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from enum import Enum, auto
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from scuttled.api.json_form import revision
 from scuttled.api.patterns import at_least, prefix_of
@@ -37,6 +37,9 @@ from scuttled.api.verbs import unpacked
 from scuttled.api.watching import StreamEnded
 from scuttled.errors import ScuttledError, TimedOut, UsageError
 from scuttled.util.backoff import Backoff
+
+if TYPE_CHECKING:
+    from mmap import mmap
 
 PATIENCE_S = 5.0  # for a daemon to catch up, before the mirror uses it as it is
 
@@ -74,10 +77,17 @@ class Mirror(Mapping[str, Any]):
 
     def __init__(self, feed: "MirrorFeed") -> None:
         self._feed = feed
+        # Every read calls `_prepare` while this byte is 0. Testing it costs less than a call.
+        self._is_prepared: bytearray | mmap = bytearray([1])
+
+    def _prepare(self) -> None:
+        """Make the mirror ready to be read in this process."""
 
     @property
     def problem(self) -> str:
         """Why the mirror may be outdated, as a text for users; "" if it is current."""
+        if not self._is_prepared[0]:
+            self._prepare()
         return self._feed.problem
 
     @property
@@ -86,6 +96,8 @@ class Mirror(Mapping[str, Any]):
         return not self.problem
 
     def __getitem__(self, key: str) -> Any:
+        if not self._is_prepared[0]:
+            self._prepare()
         try:
             return self._feed.values[key]
         except KeyError:
@@ -94,12 +106,18 @@ class Mirror(Mapping[str, Any]):
             raise
 
     def get(self, key: str, default: Any = None) -> Any:
+        if not self._is_prepared[0]:
+            self._prepare()
         return self._feed.values.get(key, default)
 
     def __contains__(self, key: object) -> bool:
+        if not self._is_prepared[0]:
+            self._prepare()
         return key in self._feed.values
 
     def __len__(self) -> int:
+        if not self._is_prepared[0]:
+            self._prepare()
         return len(self._feed.values)
 
     def __iter__(self) -> Iterator[str]:
@@ -110,6 +128,8 @@ class Mirror(Mapping[str, Any]):
 
     def copy(self) -> dict[str, Any]:
         """Return the keys and values of this moment."""
+        if not self._is_prepared[0]:
+            self._prepare()
         return self._feed.values.copy()
 
     def items(self) -> ItemsView[str, Any]:
@@ -168,6 +188,11 @@ class MirrorFeed:
     def is_filled(self) -> bool:
         """True once the keys were loaded for the first time."""
         return self._loaded_from is not None
+
+    @property
+    def is_loaded(self) -> bool:
+        """True once the present connection has sent all keys."""
+        return self._is_loaded
 
     def begin(self, conversation: Conversation) -> None:
         """Start again with a new connection."""

@@ -4,6 +4,9 @@ A thread runs the checks and reports each result on its own connection, with whi
 ends. Every wait of the thread, also within a check, ends when the daemon closes the connection or
 the program calls `drain` or `close`. The program never waits for the thread's requests, so a daemon
 that is away or frozen does not delay it.
+
+A forked child has a copy of the connection, which would outlive its parent. So the daemon is asked
+to close the connection when this process ends.
 """
 
 import os
@@ -91,9 +94,14 @@ class Registration:
         self._connection: BlockingConnection | None = None
         self._drained_s: float | None = None  # when draining ends (monotonic); None before it
         self._is_closed = False
-        self._thread = Thread(target=self._keep_registered, name=f"scuttled {name}", daemon=True)
+        self._thread: Thread | None = None
         # A byte on this pair ends the present wait of the thread. It exists while that runs.
         self._wakeup: tuple[socket.socket, ...] = ()
+
+    @property
+    def _is_over(self) -> bool:
+        """True in a child, too: with gevent the thread is a greenlet, which a fork does copy."""
+        return self._is_closed or self._process != os.getpid()
 
     def __enter__(self) -> Self:
         try:
@@ -116,6 +124,7 @@ class Registration:
 
         A daemon that is away, or does not answer in time, is no error: the thread tries again.
         """
+        self._process = os.getpid()
         try:
             self._report(None, self._timeout_s)
         except ScuttledError as error:
@@ -129,6 +138,8 @@ class Registration:
         self._wakeup = socket.socketpair()
         for end in self._wakeup:
             end.setblocking(False)
+        name = f"scuttled {self._service.name}"
+        self._thread = Thread(target=self._keep_registered, name=name, daemon=True)
         self._thread.start()
 
     def drain(self) -> float:
@@ -136,7 +147,7 @@ class Registration:
 
         Returns the seconds for which it should still serve. Safe in a signal handler.
         """
-        if self._is_closed or self._process != os.getpid():
+        if self._is_over:
             return 0.0
         if self._drained_s is None:
             self._drained_s = time.monotonic() + self._drain_s
@@ -151,7 +162,7 @@ class Registration:
         self._wake()
         if (connection := self._connection) is not None:
             connection.abort(Unavailable("the registration was closed"))
-        if self._thread.is_alive():
+        if self._thread is not None and self._thread.is_alive():
             self._thread.join(2 * KILL_WAIT_S)
         for end in self._wakeup:
             end.close()
@@ -165,7 +176,7 @@ class Registration:
     # --- the thread ---
 
     def _keep_registered(self) -> None:
-        while not self._is_closed:
+        while not self._is_over:
             try:
                 self._keep_checking()
             except ScuttledError as error:
@@ -203,12 +214,14 @@ class Registration:
 
     def _sleep(self, seconds: float) -> bool:
         """Wait, and return False if that was interrupted."""
-        if self._is_closed:
+        if self._is_over:
             return False
         poll = select.poll()
         for fd in self._interrupts():
             poll.register(fd, select.POLLIN)
         is_interrupted = poll.poll(max(0.0, seconds) * 1000)
+        if self._is_over:
+            return False
         with suppress(OSError):  # there is no byte
             self._wakeup[0].recv(64)
         return not is_interrupted
@@ -216,9 +229,10 @@ class Registration:
     def _report(self, why: str | None, timeout_s: float | None = None) -> Fields:
         """Send the instance and the result of its check, if any. Connects first if necessary."""
         connection = self._connection = self._connection or self._connect()
-        if self._is_closed:  # perhaps before `close` could see this connection
+        if self._is_over:  # perhaps before `close` could see this connection
             raise Unavailable("the registration was closed")
-        fields = {**self._service._asdict(), "draining": self._drained_s is not None}
+        is_draining = self._drained_s is not None
+        fields = {**self._service._asdict(), "draining": is_draining, "with_process": True}
         if why is not None:
             fields |= {"passed": not why, "why": why[:WHY_CHARS_MAX]}
         try:
@@ -248,6 +262,6 @@ class Registration:
             connection.abort(reason)
 
     def _set_state(self, state: str, why: str) -> None:
-        if (state, why) != (self.state, self.why) and not self._is_closed:
+        if (state, why) != (self.state, self.why) and not self._is_over:
             self.state, self.why = state, why
             self.on_change()

@@ -7,6 +7,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+import pytest
 from support.event_loops import LOOPS
 from support.programs import run_program
 
@@ -120,3 +121,124 @@ said = "done"
 def test_a_mirror_continues_in_parent_and_child(shared, model):
     code, out, err = run_program(sys.executable, "-c", MIRROR + END, shared.socket, model)
     assert (code, out) == (0, "done\ndone\n"), err
+
+
+# `fork` is that of Python, or one in C that runs none of its hooks, as uWSGI has. The child of
+# `detached` is a grandchild that has closed all descriptors, as a daemon does.
+FORKS = """
+import ctypes, os, sys
+from scuttled.client import Client
+
+socket, model, how = sys.argv[1:]
+sys.setswitchinterval(1000)  # a fork in C must not copy another thread's request for the GIL
+client = Client.connect([socket])
+
+def fork():
+    child = ctypes.PyDLL(None).fork() if how == "c" else os.fork()
+    if how == "detached" and not child:
+        if grandchild := os.fork():
+            os._exit(os.waitpid(grandchild, 0)[1] != 0)
+        os.closerange(3, 100)
+    return child
+
+def threads():
+    return len(os.listdir("/proc/self/task"))
+"""
+forks = pytest.mark.parametrize("how", ["python", "c", "detached"])
+
+FIRST_READS = """
+import scuttled.client.mirror_thread as module
+module.FIRST_READ_S = 60
+if "without a page" in model:
+    module._page_cleared_by_fork = lambda: None
+model = model.split()[0]
+client.set("flags/k", 0, model=model)
+flags = client.mirror("flags/", model=model)
+reads = [
+    lambda: flags["k"] == number,
+    lambda: flags.get("k") == number,
+    lambda: f"new{number}" in flags,
+    lambda: len(flags) == number + 1,
+    lambda: dict(flags.items())["k"] == number,
+    lambda: flags.is_current and threads() == 2,
+]
+for number, read in enumerate(reads, 1):
+    if not (child := fork()):
+        client.set_many({"flags/k": number, f"flags/new{number}": 1}, model=model)
+        assert threads() == 1
+        assert read(), number
+        assert client.get("flags/k", model=model) == number
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+"""
+
+
+@forks
+@pytest.mark.parametrize("kernel", ["", " without a page"])
+def test_the_first_read_in_a_child_starts_the_mirror_and_has_present_keys(
+    shared, model, how, kernel
+):
+    program = FORKS + FIRST_READS
+    code, _, err = run_program(sys.executable, "-c", program, shared.socket, model + kernel, how)
+    assert (code, err) == (0, "")
+
+
+UNREAD_ANSWER = """
+import select
+client.set("k", "for the parent", model=model)
+answer = client.begin("get", model=model, key="k")
+select.select([client], [], [])
+if not (child := fork()):
+    is_usable = client._connection.is_usable()
+    client.close()
+    os._exit(is_usable)
+assert os.waitpid(child, 0)[1] == 0
+assert answer()["value"] == b"for the parent"
+"""
+
+
+@forks
+def test_a_child_neither_reads_nor_ends_the_connection_of_its_parent(shared, model, how):
+    program = FORKS + UNREAD_ANSWER
+    code, _, err = run_program(sys.executable, "-c", program, shared.socket, model, how)
+    assert (code, err) == (0, "")
+
+
+ORPHAN = """
+gone, alive = os.pipe()
+registration = client.register(model, 1, drain=0)
+registration.open()
+if fork():
+    os._exit(0)
+os.close(alive)
+os.read(gone, 1)
+while client.services(model, all=True):
+    os.sched_yield()
+with client.register(model, 1, drain=0):
+    print("registered again")
+"""
+
+
+@pytest.mark.parametrize("how", ["python", "c"])
+def test_an_instance_ends_with_its_process_though_a_child_has_the_connection(shared, how):
+    _, out, err = run_program(sys.executable, "-c", FORKS + ORPHAN, shared.socket, how, how)
+    assert out == "registered again\n", err
+
+
+HANDED_OVER = """
+gone, alive = os.pipe()
+client.request("register", name=model, port=1)
+connection = client._connection
+if fork():
+    os._exit(0)
+os.close(alive)
+os.read(gone, 1)
+connection._process = os.getpid()  # as a program that speaks the protocol itself
+print(client.request("deregister", name=model, port=1))
+"""
+
+
+def test_without_with_process_a_child_can_take_over_the_connection(shared):
+    program = FORKS + HANDED_OVER
+    _, out, err = run_program(sys.executable, "-c", program, shared.socket, "kept", "python")
+    assert out == "{'removed': True}\n", err

@@ -38,8 +38,10 @@ def register(
     passed: Annotated[bool | None, flag] = None,
     why: str = "",
     draining: bool = False,
+    with_process: bool = False,
 ) -> Answer:
-    """Register an instance for as long as this connection lasts, and report a check of it."""
+    """Register an instance for as long as this connection lasts, and report a check of it. The
+    server reads `with_process`."""
     node, daemon, now = context
     service = Service(name, port, address, tuple(tags), interval_ms, fail_open)
     entry = node.registrations.report(

@@ -272,6 +272,7 @@ logger = logging.getLogger("scuttled.transport.streams")
 POLL_S = 5.0  # between checks whether the socket still exists
 
 _CREDENTIALS = struct.Struct("3i")  # struct ucred: pid, uid, gid
+_SO_PEERPIDFD = 77  # Python has no name for it
 _UNKNOWN_UIDS = (-1, 65534)
 
 
@@ -351,6 +352,35 @@ def caller_uid(stream: trio.abc.Stream) -> int | None:
         return None
     uid: int = _CREDENTIALS.unpack(ucred)[1]
     return None if uid in _UNKNOWN_UIDS else uid
+
+
+async def wait_for_caller(stream: trio.abc.Stream) -> None:
+    """Return when the process that has connected to a Unix socket has ended.
+
+    Waits for ever if the kernel can't tell: before Linux 5.3, and before 6.5 if that process is
+    outside of our pid namespace.
+    """
+    try:
+        process = _open_caller(stream.socket) if isinstance(stream, trio.SocketStream) else None
+    except ProcessLookupError:
+        return
+    except OSError:
+        process = None
+    if process is None:
+        await trio.sleep_forever()
+    try:
+        await trio.lowlevel.wait_readable(process)
+    finally:
+        os.close(process)
+
+
+def _open_caller(sock: trio.socket.SocketType) -> int | None:
+    """Return a pidfd of the process at the other end, or None if it is hidden. Raises OSError."""
+    with suppress(OSError):
+        return sock.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
+    ucred = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    pid = _CREDENTIALS.unpack(ucred)[0]
+    return os.pidfd_open(pid) if pid and hasattr(os, "pidfd_open") else None
 
 
 def uid_of(user: str) -> int:
