@@ -6,14 +6,18 @@ rows are added at the end of a model's part of the B-tree.
 SQLite applies any write-ahead log that it finds beside a database, also the log of another one. So
 each transaction writes a stamp into the header on page 1, as `application_id`. Its low half is a
 hash of the transaction, and its high half identifies the header before. A log belongs to a file if
-it begins after the header of that file, or contains it. A copy by `sqlite3 .backup` has the stamp
-of its original, but SQLite restarts its `schema_version` at 1. Ours is above ORIGINAL.
+it begins after the header of that file, or contains it.
+
+A copy that SQLite makes (`.backup`, `.restore`, `VACUUM INTO`) has the stamp of its original, but
+never its `schema_version`: that becomes the target's or the source's, plus one. Each transaction
+sets it to ORIGINAL and records that, so a file with another value is not as a daemon has left it.
 """
 
 import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from enum import Enum, auto
 from pathlib import Path
 from struct import Struct, iter_unpack
 from zlib import crc32
@@ -35,13 +39,16 @@ ORIGINAL = 1 << 30
 # Of SQLite's file formats.
 _SQLITE = b"SQLite format 3\0"
 _PAGE_SIZES = [512 << n for n in range(8)]
-_HEADER = Struct(">18xB21xI24xi")  # 2 in WAL mode, schema_version, application_id
+_HEADER = Struct(">40xI24xi")  # schema_version, application_id
 _LOG_HEADER = Struct(">I4xI4x8sII")  # magic number, size of a page, salts, checksums
 _LOG_FRAME = Struct(">II8sII")  # number of the page, not 0 in a commit, salts, checksums
 
 # Key in meta: how many rows the small tables had at a clean stop, or "" while a daemon runs.
 COUNTED = "counted"
 MARKS = "log "  # key in meta, followed by the name of a model: the marks of its log
+# Key in meta: the stamp of the last transaction that has set `schema_version` to ORIGINAL. Those of
+# earlier releases keep a higher value.
+_STAMP = "stamp"
 UNCOUNTED = -1  # in place of the number of a model's updates, while an earlier version ran
 
 Meta = dict[str, object]
@@ -118,6 +125,13 @@ class Database:
         if meta.get(COUNTED) and meta[COUNTED] != self._counts():
             raise Damaged("can't read", self.path, "some saved rows are missing")
         return meta
+
+    def is_copy(self, meta: Meta) -> bool:
+        """Return True if SQLite has rewritten the database since its last transaction."""
+        with disk_errors(self.path, "can't read"):
+            stamp = _scalar(self.db, "PRAGMA application_id")
+            version = _scalar(self.db, "PRAGMA schema_version")
+        return meta.get(_STAMP) == stamp and version != ORIGINAL
 
     def _counts(self) -> str:
         """Count the rows of all tables except the entries, whose number is saved for each model.
@@ -209,6 +223,8 @@ class Database:
         with disk_errors(self.path, "can't shrink"):
             self.db.execute("PRAGMA temp_store = memory")  # called only if little is in use
             self.db.execute("VACUUM")
+            with self._transaction({}):  # without it, the file would count as a copy
+                pass
 
     @contextmanager
     def bounded(self, growth: int) -> Iterator[None]:
@@ -239,13 +255,13 @@ class Database:
         """Save `meta`, a new stamp, and what the block writes."""
         self.db.execute("BEGIN IMMEDIATE")
         try:
-            is_original = _scalar(self.db, "PRAGMA schema_version") >= ORIGINAL
+            is_original = _scalar(self.db, "PRAGMA schema_version") == ORIGINAL
             if not is_original:
                 self.db.execute(f"PRAGMA schema_version = {ORIGINAL}")
             before = _scalar(self.db, "PRAGMA application_id")
             stamp = _successor(before, is_original) | crc32(repr((before, meta)).encode()) & 0xFFFF
             self.db.execute(f"PRAGMA application_id = {stamp}")
-            self._note(meta)
+            self._note({**meta, _STAMP: stamp})
             yield
             self.db.execute("COMMIT")
         except BaseException:
@@ -309,36 +325,42 @@ def _successor(stamp: int, is_original: bool) -> int:
     return crc32(repr((stamp, is_original)).encode()) >> 17 << 16
 
 
-def _stamp_of(page: bytes) -> tuple[int, bool]:
-    mode, schema_version, stamp = _HEADER.unpack_from(page)
-    return stamp, mode == 2 and schema_version >= ORIGINAL
+class Log(Enum):
+    """What is beside a database."""
+
+    NONE = auto()  # no write-ahead log, or one without transactions
+    OWN = auto()  # a log that was written for this very file
+    FOREIGN = auto()
 
 
-def has_foreign_log(path: Path) -> bool:
-    """Return True if the write-ahead log beside a database was not written for this very file.
+def find_log(path: Path) -> Log:
+    """Return whose write-ahead log is beside a database. Raises StorageError.
 
-    Call it before SQLite opens the files, which mixes them for good. It is False for logs of
-    schema 4, which may lack page 1. Raises StorageError.
+    Call it before SQLite opens the files, which mixes them for good. A log of schema 4 may lack
+    page 1, and is never foreign then.
     """
     log = Path(f"{os.path.realpath(path)}-wal")
     with disk_errors(path, "can't read"):
         if not log.is_file() or log.stat().st_size <= _LOG_HEADER.size:
-            return False
+            return Log.NONE
         header = b""
         with suppress(FileNotFoundError), path.open("rb") as file:
             header = file.read(_HEADER.size)
         if len(header) < _HEADER.size or not header.startswith(_SQLITE):  # SQLite deletes that log
             raise Damaged("can't read", path, "it is missing or no database, but has a log")
-        own = _stamp_of(header)
-        for number, stamp in enumerate(_stamps_in_log(log, verify=False)):
-            if stamp == own or (number == 0 and stamp[0] & ~0xFFFF == _successor(*own)):
-                return False
+        own_version, own_stamp = _HEADER.unpack_from(header)
+        for number, (version, stamp) in enumerate(_stamps_in_log(log, verify=False)):
+            # A VACUUM or a migration in the log keeps the stamp, and raises the version a little.
+            is_in_log = stamp == own_stamp and 0 <= version - own_version < ORIGINAL // 2
+            successor = _successor(own_stamp, own_version == version)
+            if is_in_log or (number == 0 and stamp & ~0xFFFF == successor):
+                return Log.OWN
         # A power cut may have torn the first transaction. SQLite then ignores the whole log.
-        return any(_stamps_in_log(log, verify=True))
+        return Log.FOREIGN if any(_stamps_in_log(log, verify=True)) else Log.NONE
 
 
-def _stamps_in_log(log: Path, *, verify: bool) -> Iterator[tuple[int, bool]]:
-    """Yield the stamps that a log has committed. `verify` also tests checksums, slowly."""
+def _stamps_in_log(log: Path, *, verify: bool) -> Iterator[tuple[int, ...]]:
+    """Yield `schema_version` and stamp of each commit. `verify` also tests checksums, slowly."""
     with log.open("rb") as file:
         magic, page_size, salts, one, two = _LOG_HEADER.unpack(file.read(_LOG_HEADER.size))
         size = _LOG_FRAME.size + page_size
@@ -353,7 +375,7 @@ def _stamps_in_log(log: Path, *, verify: bool) -> Iterator[tuple[int, bool]]:
             if frame_salts != salts or (verify and checksums != [one, two]):
                 return
             if number == 1:
-                stamp = _stamp_of(page)
+                stamp = _HEADER.unpack_from(page)
             if is_commit and stamp:
                 yield stamp
 

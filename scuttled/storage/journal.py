@@ -99,11 +99,13 @@ def journal_path(folder: Path, file: int) -> Path:
     return folder / f"{JOURNAL}{file}"
 
 
-def set_journal_aside(folder: Path, unfit: Mapping[int, bool] | None = None) -> None:
-    """Keep the `unfit` files, or all, as `journal.N.damaged`. Raises StorageError.
+def set_journal_aside(folder: Path, unfit: Mapping[int, bool] | None = None) -> list[str]:
+    """Keep the `unfit` files, or all, as `journal.N.damaged`. Returns their new paths.
 
-    A file that counts in part keeps its old name, too. No earlier file is overwritten.
+    A file that counts in part keeps its old name, too, and an empty one is deleted. No earlier file
+    is overwritten. Raises StorageError.
     """
+    kept = []
     for file in _files(folder):
         if unfit is not None and file not in unfit:
             continue
@@ -111,6 +113,9 @@ def set_journal_aside(folder: Path, unfit: Mapping[int, bool] | None = None) -> 
         names = (f"{path}.damaged" + (f".{n}" if n > 1 else "") for n in count(1))
         aside = next(name for name in names if not os.path.lexists(name))
         with disk_errors(path, "can't set aside"):
+            if _is_blank(path):
+                path.unlink()
+                continue
             if unfit and unfit[file]:
                 try:
                     os.link(path, aside)  # needs no space
@@ -118,6 +123,13 @@ def set_journal_aside(folder: Path, unfit: Mapping[int, bool] | None = None) -> 
                     shutil.copy(path, aside)
             else:
                 path.rename(aside)
+        kept.append(aside)
+    return kept
+
+
+def _is_blank(path: Path) -> bool:
+    """Return True if a file holds nothing. A power cut may leave zeros in place of its content."""
+    return MAGIC.startswith(path.read_bytes().rstrip(b"\0"))
 
 
 def _frame_bytes(folder: Path, file: int) -> int:
@@ -368,13 +380,16 @@ def read_journal(
         is_empty = not journal_path(folder, file).stat().st_size
         if not is_intact and file >= first and (file <= created or not is_empty):
             torn.add(file)
+    with disk_errors(folder, "can't read the journal in"):
+        blank = {file for file in torn if _is_blank(journal_path(folder, file))}
     if files:
         with disk_errors(folder, "can't sync"):
             sync_folder(folder)
     unfit = {file: any(place.file == file for place in ends) for file in torn | foreign}
     findings = {
         "is missing": [missing] if end.file < missing < next_file else [],
-        "is damaged": torn,
+        "is empty": blank,
+        "is damaged": torn - blank,
         "does not continue the database and the files before it": foreign,
     }
     damage = ", and ".join(

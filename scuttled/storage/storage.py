@@ -30,7 +30,7 @@ from scuttled.core.replica.checkpoint import Batch, SavedModel
 from scuttled.core.replica.hlc import random_life
 from scuttled.core.replica.update import NodeId
 from scuttled.errors import ConfigError, StorageError
-from scuttled.storage.database import COUNTED, Database, Meta, Progress, has_foreign_log
+from scuttled.storage.database import COUNTED, Database, Log, Meta, Progress, find_log
 from scuttled.storage.directory import FILE, Directory
 from scuttled.storage.directory import Identity as Identity
 from scuttled.storage.errors import Damaged as Damaged
@@ -43,6 +43,7 @@ from scuttled.storage.journal import (
     set_journal_aside,
     with_frames,
 )
+from scuttled.util.units import format_names
 
 CHECKPOINT_BYTES = 16 << 20  # size of the write-ahead log that triggers a checkpoint
 COPIES = 3.5  # space that an update needs: in the journal, in the log, in the database, for indexes
@@ -90,9 +91,7 @@ class Storage:
         self._starts: dict[int, int] = {}
         try:
             try:
-                if has_foreign_log(self.path):
-                    self._set_log_aside(now_ms)
-                self._meta = self._open().meta()
+                self._open_without_leftovers(now_ms)
             except Damaged as error:
                 self._set_files_aside(error, now_ms)
             if self._database.is_new:
@@ -133,14 +132,22 @@ class Storage:
 
     # --- damage ---
 
-    def _set_log_aside(self, now_ms: int) -> None:
-        """Rename the write-ahead log and the journal, which do not fit a restored database."""
-        set_journal_aside(self.directory.path)  # first: only the log shows that it is stale
-        aside = self.directory.set_log_aside(now_ms)
-        self._warnings.append(
-            f"{self.path}-wal belongs to another version of {self.path}, as after a restore: it "
-            f"was set aside as {aside}, and the journal as journal.N.damaged"
-        )
+    def _open_without_leftovers(self, now_ms: int) -> None:
+        """Open the database. If it was restored, rename the log and journal of the replaced one."""
+        aside: list[str] = []
+        log = find_log(self.path)
+        if log is Log.FOREIGN:
+            aside += set_journal_aside(self.directory.path)  # first: only the log shows it is stale
+            aside.append(self.directory.set_log_aside(now_ms))
+        self._meta = self._open().meta()
+        # A copy has the same transactions as its original, so the journal itself may seem to fit.
+        if log is Log.NONE and self._database.is_copy(self._meta):
+            aside += set_journal_aside(self.directory.path)
+        if aside:
+            self._warnings.append(
+                f"{self.path} was replaced, as by a restore: the writes of another version of it "
+                f"were set aside in {format_names(aside[::-1])}"
+            )
 
     def set_aside(self, damage: Damaged, now_ms: int) -> None:
         """Rename the damaged database, and create an empty one."""
@@ -261,10 +268,10 @@ class Storage:
             self._note(self._expect_file(self.next_file))
             # From here on the file differs from every backup that was made before this start.
             self.empty_log()
-        set_journal_aside(self.directory.path, self._journal_contents.unfit)
+        aside = set_journal_aside(self.directory.path, self._journal_contents.unfit)
         self.journal.measure()
         if damage := self._journal_contents.damage:
-            kept = "; see journal.N.damaged" if self._journal_contents.unfit else ""
+            kept = f"; see {format_names(aside)}" if aside else ""
             warnings.append(f"{damage}: writes may be missing until peers send them again{kept}")
         return StartResult(identity, warnings, previous_id)
 

@@ -3,11 +3,13 @@
 import shutil
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from support.scenes import WALL, default, write
 from support.stores import ME, RNG, Store, begun
 
+from scuttled.storage import database
 from scuttled.storage.directory import FILE
 from scuttled.storage.errors import Damaged
 
@@ -64,6 +66,8 @@ def stopped(run, home):
 
 def copy_by_sqlite(directory, how):
     copy = directory.with_name("copy")
+    if how == "reused":  # SQLite counts on from the header of the target
+        shutil.copy(directory / FILE, copy)
     with closing(sqlite3.connect(directory / FILE)) as db:
         if how == "vacuum":
             db.execute("VACUUM INTO ?", (str(copy),))
@@ -75,7 +79,7 @@ def copy_by_sqlite(directory, how):
 
 @pytest.mark.parametrize("end", [killed, stopped])
 @pytest.mark.parametrize("later", ["journal", "database", "checkpoint"])
-@pytest.mark.parametrize("backup", ["close", "kill", "backup", "vacuum"])
+@pytest.mark.parametrize("backup", ["close", "kill", "backup", "reused", "vacuum"])
 def test_a_backup_over_a_later_state_gives_the_backup(tmp_path, backup, later, end):
     home = tmp_path / "state"
     run = Run(home).to_database("a")
@@ -101,6 +105,59 @@ def test_a_backup_over_a_later_state_gives_the_backup(tmp_path, backup, later, e
     for name, content in replaced.items():
         if name not in saved and name.startswith((WAL, "journal")) and b"default" in content:
             assert content in kept, name
+
+
+@pytest.mark.parametrize("restore", ["cp", ".restore"])
+@pytest.mark.parametrize("later", [Run.to_journal, Run.to_database])
+@pytest.mark.parametrize("before", ["log", "empty log", "vacuum"])
+@pytest.mark.parametrize("backup", ["backup", "reused", "vacuum"])
+def test_the_first_write_after_a_backup_does_not_undo_its_restore(
+    tmp_path, backup, before, later, restore
+):
+    home = tmp_path / "state"
+    run = Run(home).to_database("a")
+    if before == "vacuum":
+        run.storage._database.vacuum()
+    if before != "log":
+        run.storage.empty_log()
+    saved = copy_by_sqlite(home, backup)
+    killed(later(run, "b"), home)
+    if restore == "cp":
+        put(home, saved)
+    else:
+        with closing(sqlite3.connect(tmp_path / "copy")) as copy:
+            with closing(sqlite3.connect(home / FILE)) as db:
+                copy.backup(db)
+    run = Run(home)
+    assert run.keys() == "a"
+    assert all(str(path) in run.warnings for path in home.glob("*.damaged*"))
+    killed(run.to_journal("c"), home)
+    assert Run(home).keys() == "ac"
+
+
+@pytest.mark.parametrize("later", [Run.to_journal, Run.to_database])
+@pytest.mark.parametrize("by", ["this release", "an earlier release"])
+def test_a_database_that_the_daemon_has_shrunk_is_no_copy(tmp_path, monkeypatch, by, later):
+    run = Run(tmp_path).to_database("a")
+    with monkeypatch.context() as patch:
+        if by == "an earlier release":  # it recorded nothing, and kept a higher schema_version
+            patch.setattr(database, "ORIGINAL", database.ORIGINAL + 1)
+            patch.setattr(database, "_STAMP", "unknown")
+        run.storage._database.vacuum()
+        run.storage.empty_log()
+        killed(later(run, "b"), tmp_path)
+    run = Run(tmp_path)
+    assert (run.keys(), run.warnings) == ("ab", "")
+
+
+@pytest.mark.parametrize("content", [b"", bytes(4096)])
+def test_an_empty_journal_file_is_reported_but_not_kept(tmp_path, content):
+    killed(Run(tmp_path).to_database("a"), tmp_path)
+    (path,) = tmp_path.glob("journal.*")
+    path.write_bytes(content)
+    warning = f"{path} is empty: writes may be missing until peers send them again"
+    assert Run(tmp_path).warnings == warning
+    assert files(tmp_path, "*.damaged*") == {}
 
 
 @pytest.mark.parametrize("statement", ["VACUUM", "ANALYZE", "PRAGMA wal_checkpoint(PASSIVE)"])
@@ -137,7 +194,7 @@ def test_a_log_of_another_time_or_database_is_set_aside(tmp_path, origin):
     put(home, log)
     run = Run(home)
     assert run.keys() == "ab"
-    assert f"{WAL} belongs to another version" in run.warnings
+    assert f"set aside in {next(home.glob('*.damaged*'))}" in run.warnings
     assert list(files(home, "*.damaged*").values()) == [log[WAL]]
 
 
@@ -147,7 +204,7 @@ def test_the_log_of_a_lost_database_is_kept(tmp_path, content):
     (tmp_path / FILE).unlink()
     if content is not None:
         (tmp_path / FILE).write_bytes(content)
-    assert "set aside" in Store(tmp_path).damage
+    assert Path(Store(tmp_path).damage.partition("set aside as ")[2]).read_bytes() == log
     assert log in files(tmp_path, "*.damaged*").values()
 
 
