@@ -37,14 +37,17 @@ class ImportTarget(Target):
     def changed(self, m, item):
         return m.json(item)
 
+    def opened(self, data, rng):
+        return ImportFile(io.BytesIO(data), tsv=rng.random() < 0.2, flatten=rng.random() < 0.2)
+
     def take(self, data, rng):
-        file = ImportFile(io.BytesIO(data), tsv=rng.random() < 0.2)
+        file = self.opened(data, rng)
         under = rng.choice(("", "", "old/"))
         run = ImportRun(Settings({}), "it", mode="merge", under=under, dry_run=False, yes=True)
         try:
             loads = list(batched(run.changes(file, WALL)))
         except DataError as error:
-            places = ("line ", "entry ", "empty", "compressed", "(choose --")
+            places = ("line ", "entry ", "empty", "compressed", "(choose --", "TOML", "INI")
             check_message(error.message, most=1000, any_of=places)
             return
         node = a_node(1)
@@ -59,6 +62,30 @@ class ImportTarget(Target):
             keys = {key for key, lasts in part.keys.items() if lasts}
             assert not keys or isinstance(model, Map)
             assert all(model.find(key, WALL) for key in keys)
+
+
+class SettingsTarget(ImportTarget, Target):  # hunt.py finds the direct subclasses of Target
+    """The first line of each file of the corpus is a comment with its extension."""
+
+    name = "settings"
+    pieces = (
+        b"&a ", b"*a", b"<<: ", b"!!str ", b"!x ", b"---", b"? ", b"- ", b"|", b"[", b"]", b"{",
+        b"}", b": ", b"=", b".", b"/", b'"', b"'", b"\\", b"\\u", b"\\ud800", b"nan", b"1e999",
+        b"2024-13-01", b"  ", b"\t", b"\r", b"\x1b", b"\xff", b"%", b"#", b"0x" + b"f" * 5000,
+    )  # fmt: skip
+
+    def changed(self, m, item):
+        at = m.rng.randrange(len(item) + 1)
+        return item[:at] + m.rng.choice(self.pieces) + item[at + m.rng.choice((0, 0, 1, 99)) :]
+
+    def opened(self, data, rng):
+        names = ("yaml", "toml", "ini", "properties")
+        name = next((name for name in names if f"# {name}".encode() in data), rng.choice(names))
+        return ImportFile(io.BytesIO(data), f"a.{name}", flatten=rng.random() < 0.5)
+
+
+def test_a_changed_settings_file_is_imported_completely_or_not_at_all():
+    SettingsTarget().fuzz()
 
 
 def test_a_changed_file_is_imported_completely_or_not_at_all():

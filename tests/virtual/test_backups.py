@@ -130,7 +130,10 @@ def test_one_model_of_an_export_of_all_can_be_imported(fleet):
     one.cli("-m", "other", "set", "k", "v")
     file = one.cli("export", "--all-models").stdout
     said = imported(other, "-", "-m", "other", stdin=file)
-    assert said == "1 key imported into other\n2 of the 3 models in standard input skipped\n"
+    assert (
+        said == "scuttled: created model other\n"
+        "1 key imported into other\n2 of the 3 models in standard input skipped\n"
+    )
     assert (other.text("ls"), other.text("-m", "other", "ls")) == ("", "k\n")
     words = "nothing imported: no model 'nope' in standard input, which has default, other, tags"
     assert other.fails(1, "-m", "nope", "import", "-", stdin=file) == f"scuttled: {words}\n"
@@ -227,7 +230,8 @@ def test_a_model_comes_back_whatever_its_size(fleet, monkeypatch, data_type, lin
     file = one.cli("-m", "m", "export").stdout
     versions = {json.loads(line)["v"] for line in file.splitlines()[1:-1]}
     assert versions == {2 if line_bytes == 5000 else 1}
-    assert imported(other, "-", stdin=file) == "1,100 keys imported into m\n"
+    said = imported(other, "-", stdin=file)
+    assert said == "scuttled: created model m\n1,100 keys imported into m\n"
     assert other.node.models["m"].to_json() == one.node.models["m"].to_json()
 
 
@@ -239,7 +243,8 @@ def test_entries_keep_their_names_their_lifetimes_and_the_option_keep(fleet, dat
         call(one, "m", "append" if data_type == "log" else "emit", f"for-{keep_ms}")
     file = one.cli("-m", "m", "export").stdout
     fleet.time.sleep(61)
-    assert imported(other, "-", stdin=file) == "2 keys imported into m, 1 expired\n"
+    said = imported(other, "-", stdin=file)
+    assert said == "scuttled: created model m\n2 keys imported into m, 1 expired\n"
     assert held(other, "m") == held(one, "m")
     assert other.ask("model_info", model="m")["keep_ms"] == 3_600_000
     other.ask("model_create", model="m", type=data_type, keep_ms=5)
@@ -428,9 +433,9 @@ def test_a_dry_run_names_the_keys_that_it_would_set(there, tmp_path):
     assert there.cli(*command, "--mode", "missing").stdout == b"new\tdefault\tadd\n"
     screen = there.on_terminal(*command, "--mode", "replace")[1]
     assert [line.split() for line in screen.splitlines()[1:4]] == [
-        ["add", "default", "new"],
-        ["change", "default", "other"],
-        ["del", "default", "mine"],
+        ["add", "default", "new", "-", "2"],
+        ["change", "default", "other", "1", "2"],
+        ["del", "default", "mine", "1", "-"],
     ]
 
 

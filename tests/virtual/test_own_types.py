@@ -91,7 +91,7 @@ def test_a_daemon_without_the_types_of_its_state_does_not_start_and_imports_the_
     said = b.fails(1, "import", "-", stdin=file)
     assert "skipped: best: this daemon does not know data type 'longest'" in said
     assert "scuttled: skipped best, tags; the rest of standard input was imported" in said
-    assert "serve --types" in said
+    assert "daemon with --types" in said
     assert (b.text("get", "k"), names(b)) == ("v", ["default"])
     a.serve_env.update(ENV)
     a.start()
@@ -151,7 +151,7 @@ def test_a_users_type_that_is_larger_than_a_request_comes_back(fleet, monkeypatc
     with a.client() as client:
         list(client.pipeline(("call", fields) for fields in tags))
     said = b.cli("import", "-", stdin=a.cli("-m", "m", "export").stdout).stderr
-    assert said == b"1,100 keys imported into m\n"
+    assert said == b"scuttled: created model m\n1,100 keys imported into m\n"
     assert b.node.models["m"].to_json() == a.node.models["m"].to_json()
 
 

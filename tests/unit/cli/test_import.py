@@ -393,9 +393,9 @@ def test_import_reports_a_name_that_a_json_object_repeats(daemon, scuttled):
 
 
 def test_the_hint_for_an_ambiguous_file_imports_it(daemon, scuttled):
-    hint = scuttled("import", "-", stdin=b"env=prod,1\n").err.partition("hint: ")[2]
-    assert scuttled(*hint.split()[1:], stdin=b"env=prod,1\n").code == 0
-    assert daemon.state.keys() == {"env=prod"}
+    hint = scuttled("import", "-", stdin=b"a;b,1\n").err.partition("hint: ")[2]
+    assert scuttled(*hint.split()[1:], stdin=b"a;b,1\n").code == 0
+    assert daemon.state.keys() == {"a;b"}
 
 
 def test_an_older_daemon_receives_only_valid_files(daemon, scuttled):

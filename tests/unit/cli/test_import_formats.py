@@ -69,13 +69,34 @@ def test_the_option_decides_and_else_the_extension(name, format, expected):
 
 
 @pytest.mark.parametrize("name", ["-", "a.txt", "a.csv/env"])
-def test_content_that_fits_two_formats_is_rejected_with_both(name):
-    assert "--format csv or env" in refusal("env=prod,1\n", name)
+def test_content_that_fits_two_formats_is_read_as_in_0_2_0_with_a_note(name):
+    assert values("env=prod,1\n", name) == AS_ENV
+    assert "--format csv reads other keys" in messages("env=prod,1\n", name)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("-", "DB=Server=db1;Port=1\n", {"DB": "Server=db1;Port=1"}),
+        ("-", "web\teu,canary\n", {"web": "eu,canary"}),
+        ("a.csv", "web\teu;canary\n", {"web": "eu;canary"}),
+        ("-", "http://h/?q=1,up\n", {"http://h/?q=1": "up"}),
+        ("a.tsv", "a,1\n", {"a": "1"}),
+        ("a.csv", "a=1\n", {"a": "1"}),
+        ("a.env", "a\t1\n", {"a": "1"}),
+        ("a.ndjson", "a\tx\\ny\n", {"a": "x\ny"}),
+        ("a.csv", '{"a":"1"}', {"a": "1"}),
+        ("a.yaml", '[{"key":"a","value":"1"}]', {"a": "1"}),
+        ("a.conf", "a = 1\n", {"a": "1"}),
+    ],
+)
+def test_what_0_2_0_imported_is_read_under_any_name(name, text, expected):
+    assert values(text, name) == expected
 
 
 def test_content_must_fit_to_its_last_line():
     assert values("A=1,2\n" * 50 + "B=3\n") == {"A": "1,2", "B": "3"}
-    assert "fits no --format (csv, env); as env, line 3" in refusal("A=1,2\nB=3\nC\n")
+    assert "fits no --format (env, csv); as env, line 3" in refusal("A=1,2\nB=3\nC\n")
 
 
 def test_a_url_with_a_query_does_not_make_a_table_a_env_file():
@@ -91,8 +112,8 @@ def test_damaged_json_is_not_taken_for_a_table():
     assert "invalid JSON" in refusal('{"key": "a", "value": "1"\n')
 
 
-def test_a_table_with_the_wrong_extension_is_rejected_with_the_option():
-    assert "--format chooses another delimiter" in refusal("a,1\n", "a.tsv")
+def test_a_damaged_table_is_not_read_as_a_format_that_its_extension_excludes():
+    assert "line 2: expected 2 columns" in refusal("a=b,1\nc=d,2,3\n", "a.csv")
 
 
 def test_a_table_may_begin_with_a_bracket():
@@ -164,6 +185,10 @@ def test_export_tsv_gives_back_every_key_and_value(state):
     ("text", "expected", "message"),
     [
         ('a,"b, c"\nd,  e\n', {"a": "b, c", "d": "  e"}, "line 2: the space before the value"),
+        ('a, 1\nb, "2,3"\nc,4\n', {"a": "1", "b": "2,3", "c": "4"}, "--format csv keeps them"),
+        ("a;   1\nbcd; 2\n", {"a": "1", "bcd": "2"}, "--format csv-semicolon keeps them"),
+        ("a,  1\nb,2\n", {"a": "  1", "b": "2"}, "line 1: the space before the value"),
+        ('a," 1"\n', {"a": " 1"}, "no header"),
         ("Name,Value\nweb,1\n", {"web": "1"}, "and a header"),
         ("Host,Port\nweb,1\n", {"Host": "Port", "web": "1"}, "the first key is 'Host'"),
         ("Hosts,March\n\nkey,value\nweb,1\n", {"web": "1"}, "title above the header: 'Hosts,Ma"),
@@ -191,31 +216,39 @@ def test_rows_above_a_header_that_may_be_keys_are_not_dropped(above):
     assert "a header below rows that may be keys" in refusal(f"{above}key,value\nmq,1\n", "a.csv")
 
 
-@pytest.mark.parametrize(("cell", "in_table"), [("CORP\\tom", "CORP\\tom"), ('"x"', "x")])
-def test_a_table_that_may_be_an_export_needs_an_option(cell, in_table):
-    assert "choose --tsv" in refusal(f"a\t{cell}\n", "a.tsv")
-    assert values(f"a\t{cell}\n", format="tsv") == {"a": in_table}
+@pytest.mark.parametrize("mark", [",", "\t"])
+def test_a_key_above_the_key_name_is_not_dropped_as_a_title(mark):
+    text = "a,1\n\nname,value\nb,2\n".replace(",", mark)
+    assert "a header below rows that may be keys" in refusal(text)
+
+
+def test_a_named_format_keeps_spaces_and_backslashes():
+    assert values("a, 1\n", format="csv") == {"a": " 1"}
+    assert values("a\tCORP\\tom\n", format="tsv") == {"a": "CORP\\tom"}
+
+
+@given(states)
+@example({"# of users": "5", "Name": "Value", "q": '"x"', "w": "C:\temp", "f": "=1"})
+def test_an_export_needs_no_option(state):
+    assert values(exported_tsv(state), "a.tsv") == state
 
 
 @pytest.mark.parametrize(
-    "text",
+    ("text", "expected", "message"),
     [
-        exported_tsv({"# of users": "5", "port": "80"}),
-        exported_tsv({"b": "=1+1"}) + exported_tsv({"a": "1"}),
-        "key\tvalue\n" + exported_tsv({"flags": "--all"}),
-        exported_tsv({"b": "x\ny"}) + exported_tsv({"a": "1"}),
-        exported_tsv({"Name": "Value", "port": "80"}),
-        "key\tvalue\nmotd\tx\\ny\n",
-        'a\t"x,y\n',
-    ],
-    ids=[
-        *("a key like a comment", "two exports joined", "a header added", "not sorted"),
-        *("a key like a header", "the same of an earlier release", "its open quote, valid as CSV"),
+        ("b\tx\\ny\n\na\t1", {"b": "x\ny", "a": "1"}, "--format tsv keeps them"),
+        ("a\t=x\\ty\nname\tvalue\n", {"a": "=x\ty", "name": "value"}, "escapes"),
+        ('a\t"x,y\n', {"a": '"x,y'}, "with tabs"),
+        ("# a\t1\n", {"# a": "1"}, "--format tsv skips it"),
+        ("a\tbin\\x64\n", {"a": "bin\\x64"}, "escapes only with --tsv"),
+        ("a\tC:\\temp\n", {"a": "C:\\temp"}, "escapes only with --tsv"),
+        ('a\t"x"\n', {"a": "x"}, "with tabs"),
     ],
 )
 @pytest.mark.parametrize("name", ["a.tsv", "-"])
-def test_an_export_is_not_misread_as_a_table(text, name):
-    assert "choose --tsv" in refusal(text, name)
+def test_a_file_is_an_export_if_a_release_could_have_written_it(text, expected, message, name):
+    assert values(text, name) == expected
+    assert message in messages(text, name)
 
 
 # -- lines of `export --tsv`
@@ -275,7 +308,7 @@ def test_env_files_are_read_as_python_dotenv_reads_them(text):
     # A stray apostrophe makes python-dotenv join lines into one name. That is refused, too.
     has_joined = any("\n" in (found.key or "") for found in bindings)
     if has_joined or any(found.error or (found.key and found.value is None) for found in bindings):
-        assert refusal(text, ".env").startswith("line ")
+        assert refusal(text, format="env").startswith("line ")
     else:
         assert values(text, ".env") == {found.key: found.value for found in bindings if found.key}
 
@@ -290,14 +323,26 @@ def test_an_apostrophe_is_read_as_sh_writes_it(line):
     assert values(line, ".env") == {"A": "it's 5$"}
 
 
-@pytest.mark.parametrize("line", [r'A="C:\new"', r'A="D:\Data\backup"', r"A='\\nas\team'"])
-def test_a_windows_path_that_escapes_change_is_reported(line):
-    assert "write Windows paths without quotes" in messages(line, ".env")
+@pytest.mark.parametrize(
+    ("quoted", "in_sh"),
+    [
+        *((r'"C:\new"', r"C:\new"), (r"'x\\y'", r"x\\y"), (r'"\bcat\b"', r"\bcat\b")),
+        *((r'"it\'s"', r"it\'s"), (r'"5\$"', "5$"), ('"ab"#c', "ab#c")),
+        ("'a\\\\\nb'", "a\\\\\nb"),
+    ],
+)
+def test_the_note_about_another_reading_names_its_option(quoted, in_sh):
+    assert "--format env-sh" in messages(f"A={quoted}", ".env")
+    assert values(f"A={quoted}", format="env-sh") == {"A": in_sh}
 
 
-@pytest.mark.parametrize("line", [r'A="C:\\new"', r'A="C:\Data"', r"A='C:\new'", r'A="a\nb"'])
-def test_escapes_that_harm_no_path_are_not_reported(line):
+@pytest.mark.parametrize("line", [r'A="C:\\new"', r'A="C:\Data"', r"A='C:\new'", r'A="\"a\""'])
+def test_backslashes_that_sh_reads_alike_are_not_reported(line):
     assert messages(line, ".env") == "a .env file"
+
+
+def test_a_env_file_that_only_sh_accepts_is_read_as_in_sh():
+    assert values("A='C:\\dir\\'\nB=\"x\"'y'z # c\n", ".env") == {"A": "C:\\dir\\", "B": "xyz"}
 
 
 def test_a_windows_folder_in_quotes_does_not_swallow_the_next_lines():
@@ -330,20 +375,33 @@ def test_the_layout_of_json_follows_from_its_fields(text, expected):
         ('{"key": 3.10, "value": "x"}', '"key" is missing or not text'),
         ('{"key": 3.10}', 'expected either "value"'),
         ('{"key":"a","key":"b","value":"x"}', "a field occurs twice"),
-        ('{\n"key":"a","value":"v","host":"h"}', "--format jsonl or json-object"),
         ('{\n"key":"a","value":"v"}\n{"name":"b"}', "but the JSON before it is jsonl"),
         ('[{"Key":"a","Value":"1"}]', "no capitals"),
         ('# hosts\n{"key":"a","value":"1"}\n', "line 1: comment in JSON"),
-        ('[{"key":"dark","value":"beta","flags":1}]', "--format consul or jsonl"),
         ('[{"key":"a","value":"MQ==","flags":0},{"key":"b","value":"2"}]', "--format consul or"),
         ('[{"key":"a","flags":0}]', 'expected either "value"'),
-        (ETCD % '"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true', "partial export"),
-        (ETCD % '"count":5', "partial export"),
-        (ETCD % '"kvs":[{"key":"YQ=="}],"count":1', "export without values"),
+        ('{"a":"1","v":1,"end":true}', "--format json-object"),
+        ('{"v":1,"end":true}', "--format json-object"),
     ],
 )
-def test_unclear_or_partial_json_is_rejected_with_the_cause(text, message):
+def test_unclear_json_is_rejected_with_the_cause(text, message):
     assert message in refusal(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected", "message"),
+    [
+        ('{\n"key":"a","value":"v","host":"h"}', {"a": "v"}, "--format json-object"),
+        ('[{"key":"a","value":"/w==","flags":0}]', {"a": "\udcff"}, "--format jsonl keeps them"),
+        (ETCD % '"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true', {"a": "1"}, "partial export"),
+        (ETCD % '"count":5', {}, "partial export"),
+        (ETCD % '"kvs":[{"key":"YQ=="}],"count":1', {"a": ""}, "--keys-only"),
+        (ETCD % '"kvs":[{"key":"YQ==","value":"MQ==","lease":7}]', {"a": "1"}, "loses its TTL"),
+    ],
+)
+def test_doubtful_json_is_read_as_in_0_2_0_with_a_note(text, expected, message):
+    assert values(text) == expected
+    assert message in messages(text)
 
 
 def test_ignored_fields_are_reported():

@@ -4,8 +4,8 @@ The first line identifies the export. The last has the number of keys and the SH
 before it. `import_json` shows examples.
 """
 
-import re
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import chain, islice
@@ -17,9 +17,11 @@ from scuttled.api.rows import KeyRow, latest
 from scuttled.cli import output
 from scuttled.cli.commands.backup.import_json import DATA_TYPE, FORMAT, SPLIT_FIELDS, SPLIT_FORMAT
 from scuttled.cli.commands.backup.import_models import WITH_STATE
+from scuttled.cli.commands.backup.import_text import tsv_line
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import argument, command, option
 from scuttled.cli.files import is_standard_output, open_atomically
+from scuttled.cli.formatting import kind_of
 from scuttled.cli.progress import Progress
 from scuttled.client.client import Client
 from scuttled.errors import DataError, Refused, UsageError
@@ -33,12 +35,12 @@ def export(
     file: str = argument("[FILE]", default="-", complete="files"),
     prefix: str = option("--prefix P", "Export only keys that begin with P.", default=""),
     all_models: bool = option("--all-models", "Export all models, with their types and options."),
-    tsv: bool = option("--tsv", "Write KEY, tab, VALUE; no expiry, no checksum."),
+    tsv: bool = option("--tsv", "Write KEY, tab, VALUE; no kind, TTL or checksum."),
 ) -> None:
     """Write the whole model to FILE or standard output.
 
     P is taken literally: * and ? are not wildcards. FILE is replaced completely or not at all.
-    `scuttled import FILE` reads it back. A file of --tsv needs `import --tsv`.
+    `scuttled import FILE` reads it back.
 
     Examples:
         scuttled export backup.ndjson
@@ -86,6 +88,17 @@ def export(
             else:
                 with open_atomically(file) as out:
                     out.writelines(lines)
+    lost = [f"{what} of {counted(count)}" for what, count in lines.lost.items()]
+    if tsv and not is_one_map:
+        lost = [f"the content of a {models[0]['type']}"]
+    if lost:
+        settings.say(
+            f"scuttled: --tsv leaves out {' and '.join(lost)} (export without it to keep that)"
+        )
+    if lines.examples.keys() > {"/"}:
+        example = next(key for start, key in lines.examples.items() if start != "/")
+        message = f"--prefix {prefix!r} also takes keys such as {example!r:.80}"
+        settings.say(f"scuttled: {message} (--prefix {prefix + '/'!r} does not)")
     if not is_standard_output(file):
         # `lines.keys` is the number of keys in maps only.
         message = counted(lines.keys) if is_one_map else counted(len(models), "model")
@@ -177,18 +190,6 @@ def _split(line: Fields, count: int) -> Iterator[Fields]:
 # first and last lines. Where JSON would be read back as other bytes (`1.0e5`), the line also has
 # its text as "raw", so that an import restores exactly the same bytes.
 
-# Beginnings of a cell that could be misread. The last character of a match is written as an escape.
-_AMBIGUOUS = re.compile(
-    r"""^\ufeff  # it would be taken for a byte order mark
-      | ^(?=(?i: [ ]* (?: (?:key|name) [ ]*\t[ ]* value  # it would be taken for a header
-                        | value [ ]*\t[ ]* (?:key|name) ) [ ]*\n )).
-      | (?<![^\t]) (?: "
-                     | [A-Za-z]:(?=\\[tnr])  # with an escape, it looks like a path (C:\temp)
-                     | [=@]  # a spreadsheet runs a formula, which may also begin with a sign
-                     | [+-](?! (?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+) (?:[eE][+-]?[0-9]+)? [\t\n]) )""",
-    re.VERBOSE,
-)
-
 
 class ExportLines:
     """The lines of an export, to be iterated once: a header, models and keys, and a checksum.
@@ -197,7 +198,7 @@ class ExportLines:
     these lines, too. Text that they or `import` could misread is written with \\xNN escapes, which
     earlier releases also read.
 
-    `size` (bytes), `keys` and `sha256` are complete after the last line.
+    `size` (bytes), `keys`, `sha256`, `lost` and `examples` are complete after the last line.
     """
 
     def __init__(
@@ -208,15 +209,20 @@ class ExportLines:
         self.size = 0
         self.keys = 0
         self.sha256 = ""  # stays "" with `tsv`, which has no checksum
+        self.lost = Counter[str]()  # what `tsv` leaves out, and of how many keys
+        self.examples: dict[str, str] = {}  # a key for each character that follows the prefix
         self._items = items
         self._is_tsv = tsv
 
     def __iter__(self) -> Iterator[bytes]:
         digest = sha256()
+        prefix = self.header.get("prefix", "")
         for item in chain([self.header], self._items):
             if isinstance(item, KeyRow):
                 self.keys += 1
-                text = _tsv_line(item) if self._is_tsv else output.json_line(_key_fields(item))
+                if prefix[-1:].isalnum() and item.key != prefix:
+                    self.examples.setdefault(item.key[len(prefix)], item.key)
+                text = self._tsv_line(item) if self._is_tsv else output.json_line(_key_fields(item))
             elif self._is_tsv:
                 continue
             else:
@@ -232,13 +238,13 @@ class ExportLines:
             self.size += len(line)
             yield line
 
-
-def _tsv_line(row: KeyRow) -> str:
-    return _AMBIGUOUS.sub(_escape_last, output.plain_line([row.key, row.value]))
-
-
-def _escape_last(match: re.Match[str]) -> str:
-    return match[0][:-1] + "".join(f"\\x{byte:02x}" for byte in match[0][-1].encode())
+    def _tsv_line(self, row: KeyRow) -> str:
+        value = row.value or b""
+        if row.kind != kind_of(value):
+            self.lost[f"the kind {row.kind}"] += 1
+        if row.expires_ms:
+            self.lost["the TTL"] += 1
+        return tsv_line(row.key, value)
 
 
 def _key_fields(row: KeyRow) -> Fields:

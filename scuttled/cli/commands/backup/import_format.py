@@ -1,13 +1,12 @@
 """Opens a file to import, and chooses its format. Pure, except for reading the file.
 
 1. `--format` or `--tsv` decides.
-2. Otherwise the extension gives the candidates. An export is JSON under any name.
-3. Without a known extension, text that begins with { or [ is JSON. For other text, the tables and
-   .env are candidates.
-4. Of several candidates, exactly one must fit the whole file.
-
-Backslashes in a table are escapes only with `--tsv`. So a file with tabs is rejected if it may be
-from `export --tsv`, and would then have other keys or values.
+2. An export, or other valid JSON, is JSON under any name.
+3. The extension of a settings file names its format. That of a format without a reader is an error.
+4. Otherwise the candidates are the tables and .env, as far as the file has their separators. Those
+   that the extension names exclude the others.
+5. The first candidate that fits the whole file wins, in the order of release 0.2.0. A note names
+   the others that fit.
 
 Every error is a DataError that names the line and shows it.
 """
@@ -20,35 +19,58 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from hashlib import sha256
 from itertools import chain, islice
 from typing import IO, Any, TextIO
 
 from scuttled.cli.commands.backup.import_json import Section, read_layout
+from scuttled.cli.commands.backup.import_settings import (
+    read_ini,
+    read_properties,
+    read_toml,
+    read_yaml,
+)
 from scuttled.cli.commands.backup.import_source import BLANK, BOM, ROW_CHARS_MAX, Entry, Source
-from scuttled.cli.commands.backup.import_text import HEAD_ROWS, read_env, read_escaped, read_table
+from scuttled.cli.commands.backup.import_text import (
+    HEAD_ROWS,
+    is_tsv_export,
+    read_env,
+    read_escaped,
+    read_table,
+    read_tsv_export,
+)
 from scuttled.cli.files import encoding_of
 from scuttled.errors import DataError
 
-FORMATS: dict[str, Callable[[Source], Iterator[Section | Entry]]] = {
+Reader = Callable[[Source], Iterator[Section | Entry]]
+
+FORMATS: dict[str, Reader] = {
     "json": read_layout,
     **{n: partial(read_layout, layout=n) for n in ("jsonl", "json-object", "consul", "etcd")},
     "csv": partial(read_table, delimiter=","),
     "csv-semicolon": partial(read_table, delimiter=";"),
     "tsv": partial(read_table, delimiter="\t"),
     "env": read_env,
+    "env-sh": partial(read_env, as_sh=True),
+    "yaml": read_yaml,
+    "toml": read_toml,
+    "ini": read_ini,
+    "properties": read_properties,
 }
+_SEPARATORS = {"tsv": "\t", "csv": ",", "csv-semicolon": ";", "env": "="}  # in order of preference
 _EXTENSIONS = {
-    ".json": ["json"],
-    ".jsonl": ["json"],
-    ".ndjson": ["json"],
-    ".csv": ["csv", "csv-semicolon", "tsv"],  # spreadsheets save all three as CSV
-    ".tsv": ["tsv"],
-    ".env": ["env"],
+    **{name: ["json"] for name in ("json", "jsonl", "ndjson")},
+    "csv": ["tsv", "csv", "csv-semicolon"],  # spreadsheets save all three as CSV
+    "yml": ["yaml"],
+    **{name: [name] for name in ("tsv", "env", "yaml", "toml", "ini", "properties")},
 }
-_SEPARATORS = {"csv": ",", "csv-semicolon": ";", "tsv": "\t", "env": "="}
+# Formats without a reader. Extensions such as .conf and .txt name no format, so they are not here.
+_UNSUPPORTED = (
+    "cue dhall edn hcl hjson hocon htm html json5 jsonc jsonnet kdl nix nomad ods plist reg ron "
+    "sql tf tfvars xls xlsx xml"
+).split()
 _EXPORT_START = '{"v":1,"scuttled_export":'
-_FORMULA_ESCAPE = re.compile(r"(?:^|\t)\\x(?:3d|2b|2d|40|22)")  # only `export --tsv` writes it
+_VARIABLE = re.compile(r"(?:export +)?[\w./-]+ *=")
+_SECTION = re.compile(r"\[+(?!(?:true|false|null)\])[^\W\d][^][,]*\]+\s*(?:[#;]|$)")
 _PIECE_BYTES = 1 << 20
 
 
@@ -64,11 +86,12 @@ class ImportFile:
         tsv: bool = False,
         encoding: str = "",
         checksum: bool = True,
+        flatten: bool = False,
     ) -> None:
         """Read `file`, which must be seekable.
 
         `format`: one of FORMATS, or "". `tsv`: `export --tsv` wrote it. `encoding`: "" detects it.
-        Without `checksum`, an export may have been edited.
+        Without `checksum`, an export may have been edited. `flatten`: nested objects become keys.
         """
         self.source = Source(io.StringIO())  # the reader's position and findings
         self._file = file
@@ -77,17 +100,27 @@ class ImportFile:
         self._tsv = tsv
         self._encoding = encoding
         self._checksum = checksum
+        self._flatten = flatten
 
     def __iter__(self) -> Iterator[Section | Entry]:
         try:
             text = self._open()
             try:
-                if self._tsv:
-                    read: Callable[[Source], Iterator[Section | Entry]] = read_escaped
-                else:
-                    read = FORMATS[_choose_format(text, self._name, self._format)]
-                self.source = Source(text, checksum=self._checksum)
-                yield from read(self.source)
+                read: Reader = read_escaped
+                doubt = ""
+                if not self._tsv:
+                    read, doubt = _choose_reader(text, self._name, self._format)
+                self.source = source = Source(
+                    text,
+                    checksum=self._checksum,
+                    flatten=self._flatten,
+                    is_named=bool(self._format),
+                )
+                yield from read(source)
+                if doubt:
+                    source.note(doubt, has_place=False)
+                if self._flatten and not source.is_object:
+                    source.note("--flatten has no effect on this format", has_place=False)
             finally:
                 with suppress(ValueError):  # the file is already closed
                     text.detach()  # otherwise the wrapper would close it
@@ -128,50 +161,67 @@ class ImportFile:
         return io.TextIOWrapper(data, self._encoding, errors, newline="\n" if self._tsv else "")
 
 
-def _choose_format(text: TextIO, file_name: str, chosen: str) -> str:
-    """Return the format by the rule above. Raises DataError unless exactly one fits."""
+def _choose_reader(text: TextIO, file_name: str, chosen: str) -> tuple[Reader, str]:
+    """Return the reader by the rule above, and a note about other readings. Raises DataError."""
     first = next(_filled_lines(text), "")
     if not first:
         raise DataError("it is empty")
     if chosen or first.startswith(_EXPORT_START):
-        return chosen or "json"
+        return FORMATS[chosen or "json"], ""
     file_name = os.path.basename(file_name).lower().removesuffix(".gz")
-    candidates = _EXTENSIONS.get(file_name[file_name.rfind(".") :], [])
-    candidates = candidates or ["env"] * file_name.startswith(".env.")
-    if not candidates:
-        start = next((line for line in _filled_lines(text) if not line.startswith(("#", "//"))), "")
-        # Many JSON lines are valid CSV as well, and so are damaged ones.
-        candidates = ["json"] if start.lstrip().startswith(("{", "[")) else [*_SEPARATORS]
+    extension = file_name.rpartition(".")[2] if "." in file_name else ""
+    named = _EXTENSIONS.get(extension) or ["env"] * file_name.startswith(".env.")
+    start = next((line for line in _filled_lines(text) if not line.startswith(("#", "//"))), "")
+    is_bracketed = start.lstrip().startswith(("{", "["))
+    if is_bracketed and named == ["json"]:
+        return read_layout, ""
+    if is_bracketed and (named or extension in _UNSUPPORTED) and not _misfit(text, read_layout):
+        return read_layout, ""
+    if extension in _UNSUPPORTED and not named:
+        advice = "convert it, or choose a --format that reads it"
+        raise DataError(f"unsupported format .{extension} ({advice})")
+    if is_bracketed and not named:
+        if _SECTION.match(start):
+            raise DataError(f"it has sections (choose --format ini or toml): {start.strip()!r:.60}")
+        return read_layout, ""  # many JSON lines are valid CSV as well, and so are damaged ones
+    if named == ["ini"] and not _misfit(text, read_env):
+        if _misfit(text, read_ini) or [*read_ini(Source(text))] != [*read_env(Source(text))]:
+            return read_env, "it has no sections, and --format ini reads other keys or values"
+    if named and named[0] not in ("json", *_SEPARATORS):
+        return FORMATS[named[0]], ""
 
-    errors: dict[str, tuple[int, DataError]] = {}
-    if len(candidates) > 1:
-        # A format cannot fit without its separator. Usually that leaves one, and saves the trials.
-        found: set[str] = set()
-        rows = (line for line in _filled_lines(text) if not line.startswith("#"))
-        for line in chain([first], islice(rows, HEAD_ROWS)):
-            found.update(name for name in candidates if _SEPARATORS[name] in line)
-        if not found and "env" in candidates:
-            expected = "JSON, NAME=value or a table (tabs, commas or semicolons)"
-            raise DataError(f"line 1: expected {expected}: {first.strip()!r:.60}")
-        candidates = [name for name in candidates if name in found] or candidates[:1]
-    if len(candidates) > 1:
-        errors = {name: error for name in candidates if (error := _misfit(text, name))}
-    fitting = [name for name in candidates if name not in errors]
-    if len(fitting) > 1:
-        message = f"it fits several formats (choose --format {' or '.join(fitting)})"
-        raise DataError(message, hint=f"--format={fitting[0]}")
-    other = fitting[0] if fitting else "tsv"
-    if "tsv" in candidates and _may_be_export(text, other):
-        raise DataError(
-            "its backslashes, quotes or # can be read in two ways (choose --tsv if `export --tsv` "
-            f"wrote it, or --format {other} for a file of another program)",
-            hint="--tsv",
-        )
-    if not fitting:
-        closest = max(errors, key=lambda name: errors[name][0])
-        message = f"it fits no --format ({', '.join(candidates)}); as {closest}"
-        raise DataError(f"{message}, {errors[closest][1].message}")
-    return fitting[0]
+    # A format cannot fit without its separator. Usually that leaves one, and saves the trials.
+    rows = (line for line in _filled_lines(text) if not line.startswith("#"))
+    head = "".join(chain([first], islice(rows, HEAD_ROWS)))
+    found = [name for name, separator in _SEPARATORS.items() if separator in head]
+    candidates = [name for name in found if name in named] or found or named[:1]
+    if not candidates:
+        expected = "JSON, NAME=value or a table (--format chooses another format, such as yaml)"
+        raise DataError(f"line 1: expected {expected}: {first.strip()!r:.60}")
+    if _VARIABLE.match(start):
+        candidates.sort(key=lambda name: name != "env")
+    readers = {name: FORMATS[name] for name in candidates}
+    if "tsv" in readers and is_tsv_export(text):
+        readers["tsv"] = read_tsv_export
+    if "env" in readers and _misfit(text, read_env) and not _misfit(text, FORMATS["env-sh"]):
+        readers["env"] = FORMATS["env-sh"]
+    if len(readers) == 1 and named != ["json"]:
+        return readers[candidates[0]], ""
+
+    errors = {name: error for name, read in readers.items() if (error := _misfit(text, read))}
+    match [name for name in candidates if name not in errors]:
+        case [] if named == ["json"]:
+            return read_layout, ""
+        case []:
+            closest = max(errors, key=lambda name: errors[name][0])
+            message = f"it fits no --format ({', '.join(candidates)}); as {closest}"
+            raise DataError(f"{message}, {errors[closest][1].message}")
+        case ["csv", "csv-semicolon", *_]:  # no release has preferred one of these
+            message = "it fits several formats (choose --format csv or csv-semicolon)"
+            raise DataError(message, hint="--format=csv")
+        case fitting:
+            others = " or ".join(fitting[1:])
+            return readers[fitting[0]], others and f"--format {others} reads other keys or values"
 
 
 def _filled_lines(text: TextIO) -> Iterator[str]:
@@ -182,52 +232,15 @@ def _filled_lines(text: TextIO) -> Iterator[str]:
             yield line.lstrip(f"{BOM} ")
 
 
-def _misfit(text: TextIO, name: str) -> tuple[int, DataError] | None:
-    """Return the line and the error at which a format fails, or None if the whole file fits."""
+def _misfit(text: TextIO, read: Reader) -> tuple[int, DataError] | None:
+    """Return the line and the error at which a reader fails, or None if the whole file fits."""
     source = Source(text)
+    is_env = read in (read_env, FORMATS["env-sh"])
     try:
-        for entry in FORMATS[name](source):
+        for entry in read(source):
             # python-dotenv would take `url,http://host/?q=1` for a variable.
-            if name == "env" and isinstance(entry, Entry) and {",", ";"} & {*entry.key}:
+            if is_env and isinstance(entry, Entry) and {",", ";"} & {*entry.key}:
                 source.fail("expected NAME=value")
     except DataError as error:
         return source.number, error
     return None
-
-
-def _may_be_export(text: TextIO, other: str) -> bool:
-    """Return True if `export --tsv` may have written a file that the format `other` would misread.
-
-    An export is sorted, unless it was edited or joined with another. Signs of a spreadsheet are a
-    header, CRLF, and quotes around all keys.
-    """
-    text.seek(0)
-    if not any(char in piece for piece in iter(partial(text.read, 1 << 16), "") for char in '\\"#'):
-        return False
-    as_export, as_other = sha256(), sha256()
-    previous = ""
-    is_sorted = True
-    has_escape = has_own_escape = has_plain_key = False
-    source = Source(text)
-    try:
-        for entry in read_escaped(source):
-            line = str(source.current)
-            is_sorted = is_sorted and previous < entry.key
-            previous = entry.key
-            has_escape = has_escape or ("\\" in line and not line.endswith("\r\n"))
-            has_own_escape = has_own_escape or bool(_FORMULA_ESCAPE.search(line))
-            has_plain_key = has_plain_key or not entry.key.startswith('"')
-            as_export.update(repr(entry).encode())
-    except DataError:
-        return False
-    if not (is_sorted or has_escape or has_own_escape):
-        return False
-    source = Source(text)
-    with suppress(DataError):
-        for item in FORMATS[other](source):
-            as_other.update(repr(item).encode())
-    if source.has_header:
-        is_plausible = is_sorted and has_escape
-    else:
-        is_plausible = has_escape or has_plain_key
-    return (is_plausible or has_own_escape) and as_export.digest() != as_other.digest()

@@ -21,7 +21,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple, NoReturn
 
 from scuttled.api.json_form import parse_json
-from scuttled.api.limits import EXPIRES_MS_MAX, TTL_MS_MAX
+from scuttled.api.limits import EXPIRES_MS_MAX, KEY_BYTES_MAX, TTL_MS_MAX
 from scuttled.cli.commands.backup.import_models import (
     WITH_KEEP,
     WITH_STATE,
@@ -163,26 +163,20 @@ def _read_documents(source: Source, layout: str) -> Iterator[Entry]:
             _fail_invalid(source, error, "; --format chooses another format" * (source.number == 1))
         if isinstance(document, dict) and "scuttled_export" in document:
             source.fail("export with changed line breaks, or read with another --format")
-        is_alone = not first_layout and not _VISIBLE.search(content, end)
-        found = layout or _layout_of(source, document, is_alone=is_alone)
+        found = layout or _layout_of(source, document)
         first_layout = first_layout or found
         if found != first_layout:
             source.fail(f"this is {found}, but the JSON before it is {first_layout}")
         yield from _LAYOUTS[found](source, document)
 
 
-def _layout_of(source: Source, document: Any, *, is_alone: bool) -> str:
-    """Return the layout that the fields of a JSON value show. Raises DataError if two fit."""
+def _layout_of(source: Source, document: Any) -> str:
+    """Return the layout that the fields of a JSON value show. Raises DataError if unclear."""
     if isinstance(document, dict):
         header = document.get("header")
         if isinstance(header, dict) and "revision" in header and document.keys() <= _ETCD_FIELDS:
             return "etcd"
-        if not _is_key(document):
-            return "json-object"
-        if is_alone and _has_other_fields(document):
-            problem = "one key, or a key for each name? (choose --format jsonl or json-object)"
-            source.fail(problem, hint="--format=json-object")
-        return "jsonl"
+        return "jsonl" if _is_key(document) else "json-object"
     rows = [
         row
         for row in (document if isinstance(document, list) else ())
@@ -194,10 +188,11 @@ def _layout_of(source: Source, document: Any, *, is_alone: bool) -> str:
     ]
     if not rows:
         return "jsonl"
-    # Words such as "beta" are base64 too, but they do not decode to text.
     with suppress(ValueError):
         kinds = {kind_of(from_base64(row["value"])) for row in rows if row["value"]}
-        if len(rows) == len(document) and kinds != {"bytes"}:
+        if len(rows) == len(document):
+            if kinds == {"bytes"}:  # words such as "beta" are base64 too
+                source.note("values are decoded from base64 (--format jsonl keeps them)")
             return "consul"
     source.fail("are the values base64, as Consul writes them? (choose --format consul or jsonl)")
 
@@ -227,9 +222,39 @@ def _read_object(source: Source, document: Any) -> Iterator[Entry]:
     source.format = "a JSON object of keys and values"
     if not isinstance(document, dict):
         source.fail("expected a JSON object")
-    pairs = document.pairs if isinstance(document, RepeatedNames) else document.items()
-    for row in _objects(source, [{"key": key, "value": value} for key, value in pairs]):
+    return read_object(source, document)
+
+
+def read_object(source: Source, document: dict[str, Any]) -> Iterator[Entry]:
+    """Yield a key for each name of an object, or with --flatten for each path of names."""
+    source.is_object, source.unit = True, "entry"
+    pairs = _flattened(source, document) if source.flattens else _pairs(document)
+    for source.number, (key, value) in enumerate(pairs, 1):
+        source.current = row = {"key": key, "value": value}
         yield _parse_entry(source, row, None)
+
+
+def _pairs(fields: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    return iter(fields.pairs if isinstance(fields, RepeatedNames) else fields.items())
+
+
+def _flattened(source: Source, document: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the values in nested objects, with keys such as a/b/c. An empty object is a value."""
+    keys: set[str] = set()
+    stack = [("", _pairs(document))]
+    while stack:
+        path, pairs = stack[-1]
+        for name, value in pairs:
+            key = path + name
+            if isinstance(value, dict) and value and len(key) < KEY_BYTES_MAX:
+                stack.append((f"{key}/", _pairs(value)))
+                break
+            if key in keys:
+                raise DataError(f"entry {len(keys) + 1}: --flatten gives {key!r:.80} two values")
+            keys.add(key)
+            yield key, value
+        else:
+            stack.pop()
 
 
 def _read_consul(source: Source, document: Any) -> Iterator[Entry]:
@@ -244,15 +269,20 @@ def _read_etcd(source: Source, document: Any) -> Iterator[Entry]:
     rows = (document.get("kvs") or []) if isinstance(document, dict) else None
     if not isinstance(rows, list) or "header" not in document:
         source.fail('expected an object with "header" and "kvs"')
-    if document.get("more"):
-        source.fail('partial export, with "more": true (run etcdctl without --limit)')
     count = document.get("count", len(rows))
-    if count not in (len(rows), str(len(rows))):  # the HTTP gateway writes numbers as text
-        source.fail(f'partial export: "count" is {dump_exactly(count):.20}, found {len(rows)} keys')
-    # etcd omits an empty value, so only a file without any shows that they were not requested.
+    source.partial = ""  # of several pages, the last one decides
+    if document.get("more"):
+        source.partial = '"more" is true, as after etcdctl --limit'
+    elif count not in (len(rows), str(len(rows))):  # the HTTP gateway writes numbers as text
+        source.partial = f'"count" is {dump_exactly(count):.20}, found {len(rows)} keys'
+    if source.partial:
+        source.note(f"partial export: {source.partial}", has_place=False)
+    # etcd omits an empty value, so only a file without any may lack them.
     if rows and all(isinstance(row, dict) and not row.get("value") for row in rows):
-        source.fail("export without values (run etcdctl without --keys-only)")
+        source.note("all values are empty, as after etcdctl --keys-only", has_place=False)
     for row in _objects(source, rows):
+        if row.get("lease") not in (None, 0, "0"):
+            source.note("the lease is not imported, so the key loses its TTL")
         value = b"" if row.get("value") is None else _decode_base64(source, row, "value")
         yield source.entry(_decode_base64(source, row, "key"), kind_of(value), value)
 
@@ -275,7 +305,9 @@ def _parse_entry(source: Source, fields: dict[str, Any], expires_ms: int | None)
     if isinstance(fields, RepeatedNames):
         source.fail("a field occurs twice")
     if not source.header.is_export and _has_other_fields(fields):
-        source.note("these fields are ignored", ", ".join(sorted(fields.keys() - _KEY_FIELDS)))
+        advice = " (--format json-object makes each name a key)" * (source.unit == "line")
+        ignored = ", ".join(sorted(fields.keys() - _KEY_FIELDS))
+        source.note(f"these fields are ignored{advice}", ignored)
     if None in fields.values():  # null means that a field is absent, but a value may be null
         kept = "value" if fields.get("value_b64") is None else ""
         fields = {name: v for name, v in fields.items() if v is not None or name == kept}
@@ -439,6 +471,10 @@ def _check_end(source: Source, fields: dict[str, Any], keys: int, digest: str) -
     is_complete = fields.keys() >= {"keys", "sha256", "v"} and str(source.current).endswith("}")
     if source.header.is_export and not is_complete:
         source.fail("not the last line of an export")
+    is_foreign = fields.keys() - {"v", "end", "keys", "sha256"} or not (keys or "keys" in fields)
+    if is_foreign and not source.header.is_export:
+        problem = "the last line of an export, or a key for each name? (--format json-object)"
+        source.fail(problem, hint="" if keys else "--format=json-object")
     expected = fields.get("keys", keys)
     mismatch = ""
     if type(expected) is not int or expected != keys:

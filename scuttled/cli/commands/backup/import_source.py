@@ -35,13 +35,18 @@ class ExportHeader(NamedTuple):
 class Source:
     """One pass over the text of a file: its position, and what the reader has found out."""
 
-    def __init__(self, text: TextIO, *, checksum: bool = True) -> None:
+    def __init__(
+        self, text: TextIO, *, checksum: bool = True, flatten: bool = False, is_named: bool = False
+    ) -> None:
         text.seek(0)
         self.text = text
         self.verifies_checksum = checksum  # False if an export may have been edited
+        self.flattens = flatten  # nested objects become keys such as a/b/c
+        self.is_named = is_named  # --format has named the format
         self.header = ExportHeader()
         self.format = ""  # for people; "" for an export, JSON lines, and `export --tsv`
-        self.has_header = False  # it is a table whose columns have names
+        self.is_object = False  # the file is one object, whose names are the keys
+        self.partial = ""  # the sign that the file lacks keys of its origin, if it has one
         self.unit = "line"  # "entry" within a JSON array or object
         self.number = 1  # of the line or entry that was read last
         self.current: object = ""  # this line or JSON value, for messages
@@ -60,13 +65,19 @@ class Source:
             for message, count in self._notes.values()
         ]
 
-    def lines(self, number: int = 0) -> Iterator[str]:
-        """Yield the lines after line `number`, with their ends. Raises DataError at a long one."""
+    def lines(self) -> Iterator[str]:
+        """Yield the lines with their ends, and count them. Raises DataError at a long one."""
+        number = 0
         while line := self.text.readline(ROW_CHARS_MAX + 1):
             self.number = number = number + 1
             self.current = line
             self.check_length(len(line), ROW_CHARS_MAX, "line")
             yield line
+
+    def rewind(self) -> None:
+        """Begin the pass again, without the notes so far."""
+        self.text.seek(0)
+        self._notes.clear()
 
     def check_length(self, chars: int, limit: int, what: str) -> None:
         if chars > limit:
@@ -77,11 +88,12 @@ class Source:
         text = self.current if isinstance(self.current, str) else dump_exactly(self.current)
         raise DataError(f"{self.place}: {problem}: {_excerpt(text)}", hint=hint)
 
-    def note(self, remark: str, example: str = "") -> None:
-        """Record a remark about the item read last. Repeats are counted."""
+    def note(self, remark: str, example: str = "", *, has_place: bool = True) -> None:
+        """Record a remark about the item read last, or the file. Repeats are counted."""
         message, count = self._notes.get(remark, ("", 0))
         if not message:
-            message = f"{self.place}: {remark}" + (f": {_excerpt(example)}" if example else "")
+            message = f"{self.place}: {remark}" if has_place else remark
+            message += f": {_excerpt(example)}" if example else ""
         self._notes[remark] = message, count + 1
 
     def entry(self, key: object, kind: str, value: bytes, expires_ms: int | None = None) -> Entry:
