@@ -15,6 +15,7 @@ import pytest
 import trio
 import trio.testing
 from hypothesis import settings
+from support import hints
 from support.waiting import PATIENCE_S
 
 from scuttled.__main__ import RECURSION_LIMIT
@@ -38,6 +39,8 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 settings.register_profile("quick", deadline=None, derandomize=True, max_examples=20)
 settings.register_profile("long", deadline=None, max_examples=500, print_blob=True)
 settings.load_profile("quick")
+
+hints.collect()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -67,6 +70,13 @@ def pytest_configure(config):
 def pytest_itemcollected(item):
     if SYSTEM in item.path.parents:
         item.add_marker("system")
+
+
+@pytest.fixture(autouse=True)
+def valid_hints():
+    """Fail a test that has provoked a hint with an invalid command. Other fixtures end first."""
+    yield
+    hints.check()
 
 
 @pytest.hookimpl(tryfirst=True)

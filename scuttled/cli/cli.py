@@ -179,6 +179,7 @@ class Verb(click.Command):
             ctx.ensure_object(Settings).argv = argv
         if self.declared.dashes:
             args = [*self._options_first(ctx, args)]
+        argument_count = len(args) - args.index("--") - 1 if "--" in args else 0
         try:
             remaining = super().parse_args(ctx, args)
         except click.NoSuchOption as error:
@@ -188,8 +189,11 @@ class Verb(click.Command):
                 raise UsageError(message, hint=hint or f"{ctx.command_path} --help") from None
             if not self.declared.dashes or not error.option_name.startswith("--"):
                 raise
-            hint = self._suggest_command(ctx.ensure_object(Settings).words, error)
-            raise UsageError(_message_of(error), hint=hint) from None
+            typed = ctx.ensure_object(Settings).words
+            hint = self._suggest_command(typed, error, argument_count)
+            raise UsageError(
+                _message_of(error), hint=hint or f"{ctx.command_path} --help"
+            ) from None
         except click.BadOptionUsage as error:
             error.ctx = ctx  # for the hint
             raise
@@ -237,8 +241,11 @@ class Verb(click.Command):
                 arguments.append(word)
         yield from ("--", *arguments)
 
-    def _suggest_command(self, typed: list[str], error: click.NoSuchOption) -> str:
-        """Return the command line that was probably meant by one with an unknown option."""
+    def _suggest_command(self, typed: list[str], error: click.NoSuchOption, count: int) -> str:
+        """Return the command line that was probably meant by one with an unknown option, or "".
+
+        `count` is the number of its arguments.
+        """
         from difflib import get_close_matches
         from shlex import join
 
@@ -246,10 +253,17 @@ class Verb(click.Command):
         index = [word.partition("=")[0] for word in typed].index(name.partition("=")[0])
         similar = get_close_matches(name, error.possibilities or (), 1, _SIMILARITY_MIN)
         before, word, after = typed[:index], typed[index], typed[index + 1 :]
+        parameters = [*self.declared.parameters.values(), *GLOBALS.values()]
+        room = sum(POSITIVE.stop if p.is_many else 1 for p in parameters if not p.flags)
         if similar:
+            takes_value = any(similar[0] in p.flags and not p.is_flag for p in parameters)
+            if count - (takes_value and "=" not in word) > room:
+                return ""
             return join(["scuttled", *before, word.replace(name, similar[0], 1), *after])
         if self.declared.runs_command:
             return join(["scuttled", *before, f"\\{word}", *after])
+        if count >= room:
+            return ""  # the word can't be one more argument
         others = [*before, *after]
         end = others.index("--") if "--" in others else len(others)
         return join(["scuttled", *others[:end], "--", word, *others[end + 1 :]])

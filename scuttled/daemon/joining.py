@@ -49,7 +49,7 @@ def configured_invitation(join: str, origin: str, environ: Mapping[str, str]) ->
     """
     text = join
     where = f"{place_of(origin)}: cluster.join" if origin else "cluster.join"
-    hint = "give the line that scuttled invite prints on a member, or the absolute path of a file"
+    hint = "give the line from a member (scuttled invite), or the absolute path of a file"
     if names_file(text):
         path = resolve_path(text, where, environ)
         hint = "on a member of the cluster: scuttled invite; put its output into that file"
@@ -84,7 +84,7 @@ def join_to_text(join: Join | None) -> str:
 def read_join(directory: Path) -> Join | None:
     """Return the join that an earlier run has not completed, if any. Raises StorageError."""
     path = directory / JOIN
-    hint = "run scuttled invite on a member, then scuttled join LINE here; or remove it and restart"
+    hint = "run scuttled invite (on a member), then scuttled join LINE; or remove it and restart"
     try:
         text = _read(path)
     except FileNotFoundError:

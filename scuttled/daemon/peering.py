@@ -305,7 +305,7 @@ class Peering:
         if join is None:
             return []
         message = f"this node has not joined: {join.summary}"
-        hint = "get a new one (scuttled invite, on a member), then scuttled join LINE here"
+        hint = "get a new one (scuttled invite, on a member), then scuttled join LINE (here)"
         late_ms = self.dialer.environment.now().wall_ms - join.invitation.expires_ms
         # An expired one is still tried: our wall clock may be off, or only the answer was lost.
         if not join.refusal and late_ms >= 0:

@@ -27,7 +27,7 @@ from scuttled.system.transport.streams import uid_of
 logger = logging.getLogger(__name__)
 
 READ_TIMEOUT_S = 10.0  # for reading all files; the daemon can't stop meanwhile
-SET_AT_RUN_TIME = "scuttled logs --set-level, until a reload or a restart"
+SET_AT_RUN_TIME = "scuttled logs --set-level LEVEL, until a reload or a restart"
 
 # The fields of Config that a reload applies. The others need a restart.
 APPLIED = frozenset({

@@ -1,6 +1,7 @@
 """The installed `scuttled` as users run it: to its end, in the background, or on a terminal."""
 
 import os
+import re
 import select
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
+from support import hints
 from support.waiting import PATIENCE_S
 
 SCUTTLED = str(Path(sys.executable).with_name("scuttled"))
@@ -29,6 +31,9 @@ def run_scuttled(*args, env, stdin=b"", check=True, prefix=(), cwd=None):
     done = subprocess.run(
         command, input=stdin, capture_output=True, env=env, timeout=CALL_S, cwd=cwd
     )
+    hints.note_output(done.stderr)
+    if {"status", "doctor", "peers", "members"} & {*args} and "--help" not in args:
+        hints.note_output(done.stdout)
     assert not (check and done.returncode), done
     return done
 
@@ -69,6 +74,7 @@ def run_on_terminal(*args, env, typed=b"", columns=100, begin=begin_scuttled):
     code = process.wait(CALL_S)
     reader.join()
     os.close(leader)
+    hints.note(*re.findall(r"(?m)^hint: (.*)\r$", screen.decode()))  # tables wrap theirs
     return code, screen.decode().replace("\r\n", "\n")
 
 
@@ -129,6 +135,7 @@ class Tail:
     def said(self):
         """Return all messages so far."""
         self._said += _available(self.process.stderr)
+        hints.note_output(self._said.rpartition(b"\n")[0])
         return self._said.decode()
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from scuttled.cli.cli import cli, invoke
 from scuttled.cli.context import Settings
 from scuttled.client.client import Client
+from support import hints
 from support.commands import Tail, begin_scuttled, clean_environ, run_on_terminal, run_scuttled
 from support.waiting import PATIENCE_S, until
 
@@ -245,6 +246,7 @@ class Fleet:
         """End all, and print the ends of their logs, which pytest shows if the test failed."""
         for daemon in self.daemons.values():
             daemon.close()
+            hints.note_output(daemon.log())
         for daemon in self.daemons.values() if self._last_words else ():
             print(f"--- {daemon.name}: {daemon.log_path}\n{daemon.log()[-_LOG_CHARS_SHOWN:]}")
         shutil.rmtree(self.sockets, ignore_errors=True)

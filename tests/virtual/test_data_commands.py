@@ -278,7 +278,8 @@ def test_an_unknown_option_is_not_taken_for_a_key(odd):
         ("del --dryrun a --yes", "del --dry-run a --yes"),
         ("watch --dryrun a -q", "watch '\\--dryrun' a -q"),
         ("on --dryrun a -q", "on '\\--dryrun' a -q"),
-        ("ls --dryrun a -q", "ls a -q -- --dryrun"),
+        ("ls --dryrun -q", "ls -q -- --dryrun"),
+        ("ls --dryrun a -q", "ls --help"),
     ):
         said = odd.fails(2, *typed.split())
         assert "no such option" in said

@@ -25,7 +25,7 @@ def _refused(inviter, joiner, line, reason):
     error = joiner.fails(1, "join", line)
     assert reason in error
     assert "keeps trying" not in error
-    assert "hint: run scuttled invite there, then scuttled join LINE here" in error
+    assert "hint: run scuttled invite (on that machine), then scuttled join LINE" in error
     inviter.wait_for_log(reason, before[0])
     joiner.wait_for_log(reason, before[1])
     assert joiner.peers().keys() == {joiner.name}
@@ -63,7 +63,7 @@ def test_an_address_that_leads_to_the_joining_node_itself_is_skipped(fleet):
     line = _invite(a)
     done = b.fails(1, "join", _altered(line, addresses=(b.address,)))
     assert f"leads to {b.address}, which is this node" in done
-    assert "hint: on the issuer: scuttled serve --advertise HOST" in done
+    assert "hint: restart the issuer with gossip.advertise" in done
     rows = b.json("join", _altered(line, addresses=(b.address, a.address)))
     assert [row["link"] for row in rows if row["name"] == "a"] == ["up"]
     b.cli("status", "--check")

@@ -61,7 +61,7 @@ def logs(
                 settings.say(f"scuttled: the log level is already {set_level}")
             else:
                 message = f"log level: {change['old']} -> {change['new']}"
-                settings.say(f"scuttled: {message}, until scuttled reload or a restart")
+                settings.say(f"scuttled: {message}, until a restart or scuttled reload")
             if not shows_lines:
                 return
         last = 100 if number is None else number

@@ -129,7 +129,7 @@ def expel(
     key = _find_key(context, trust, node)
     name = trust.name_of(key)
     if key == trust.key:
-        raise Refused("this node can't expel itself: scuttled leave stops it")
+        raise Refused("this node can't expel itself: expel it on another member")
     if trust.is_expelled(key) and certificate != BAN:
         raise Refused(f"{name} was already expelled")
 

@@ -86,7 +86,7 @@ class TokenBucket:
                     raise TimedOut(
                         f"not written: delayed for {held_s:.1f} s by flow control, which allows "
                         f"{per_s:,.1f} updates/s on this node",
-                        hint="scuttled status shows why; --timeout waits longer",
+                        hint="scuttled status, to see why; --timeout waits longer",
                     )
                 now = yield min(max(missing / per_s, 0.001), WAKE_S, hold_s - held_s)
         except BaseException:  # GeneratorExit, if the request was given up

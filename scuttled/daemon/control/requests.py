@@ -142,7 +142,7 @@ class Requests:
             raise NotPermitted(
                 f"{operation.name} is not permitted: [control] read_only lists this user, or the "
                 "kernel does not report who you are",
-                hint="sudo scuttled config show; scuttled reload applies a change",
+                hint="sudo scuttled config show; after a change: scuttled reload",
             )
         if "hold_ms" in fields:  # any write may have it, and flow control reads it without a check
             number("hold_ms", fields["hold_ms"])

@@ -305,7 +305,8 @@ def chain_fault(chain: Sequence[Certificate], now: datetime) -> str:
         if not (fault := time_fault(certificate, now)):
             continue
         what = "the certificate"
-        remedy = f"renew it there (scuttled cert issue {subject} --renew), then scuttled reload"
+        renew = f"scuttled cert issue {quote(subject)} --renew"
+        remedy = f"renew it there ({renew}), then scuttled reload"
         if certificate is not chain[0]:
             what = f"in the chain of '{subject}', the CA"
             remedy = "renew that CA and the certificates that it issued"
@@ -322,7 +323,7 @@ def name_fault(leaf: Certificate, name: str) -> str:
     names = ", ".join(leaf.names) or "no name"
     return (
         f"the certificate of '{name}' is for {names}, not for '{name}': "
-        f"issue one (scuttled cert issue {name}), or change the name (node.name, --name)"
+        f"issue one (scuttled cert issue {quote(name)}), or change the name (node.name, --name)"
     )
 
 

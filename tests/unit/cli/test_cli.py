@@ -173,6 +173,11 @@ def test_hints_get_the_options_of_the_user_if_they_are_commands_for_a_daemon():
         "scuttled verify --repair": "scuttled --socket /s -m m verify --repair",
         "scuttled del -m default --prefix ''": "scuttled --socket /s del -m default --prefix ''",
         "scuttled doctor": "scuttled --socket /s doctor",
+        "scuttled -m big ls -l": "scuttled --socket /s -m big ls -l",
+        "if it's gone: scuttled forget 'a; b'": "if it's gone: scuttled --socket /s forget 'a; b'",
+        "scuttled invite; scuttled join LINE": "scuttled invite; scuttled --socket /s join LINE",
+        "scuttled get 'a: scuttled ls'": "scuttled --socket /s -m m get 'a: scuttled ls'",
+        "on db1: scuttled status": "on db1: scuttled status",
     }.items():
         assert settings.with_options(hint) == expected
 

@@ -4,11 +4,11 @@ import re
 import shlex
 from itertools import takewhile
 
-import click
 import pytest
 from support.examples import DOCS, examples, examples_of
+from support.hints import parse
 
-from scuttled.cli.cli import COMMANDS, cli
+from scuttled.cli.cli import COMMANDS
 from scuttled.cli.commands import help
 from scuttled.cli.commands.help import COLUMNS, README, render_page, topics
 from scuttled.errors import StorageError
@@ -170,29 +170,15 @@ def test_every_help_ends_in_examples_that_parse():
         assert lines, path
         for line in lines:
             for words in commands_in(line):
-                parse(cli, words)
+                parse(words)
 
 
-def test_every_command_of_the_manual_parses(monkeypatch, tmp_path):
+def test_every_command_of_the_manual_parses():
     """Most are run, too: by tests/virtual/test_examples.py."""
-    monkeypatch.setattr("shutil.which", lambda program: program)  # nginx need not be there
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / "server").write_text("#!/bin/sh\n")
-    (tmp_path / "server").chmod(0o755)
     for page in DOCS.glob("*.md"):
         for example in examples_of(page)[0]:
             for words in filter(None, commands_in(example.command)):
-                parse(cli, words)
-
-
-def parse(command, words, parent=None):
-    """Raises click's UsageError if it is not understood; runs nothing."""
-    ctx = command.make_context("scuttled", words, parent)
-    if isinstance(command, click.Group):
-        first = getattr(ctx, "_protected_args", None) or ctx.protected_args  # click 8.1
-        name, child, rest = command.resolve_command(ctx, [*first, *ctx.args])
-        assert child is not None, name
-        parse(child, rest, ctx)
+                parse(words)
 
 
 OPERATORS = ("&&", "||", "|", "<", ">", ">>", "&")

@@ -64,7 +64,7 @@ def test_hints_explain_an_empty_log_and_missing_debug_lines(daemon, scuttled):
 
 
 def test_a_new_level_is_reported_with_its_duration(daemon, scuttled):
-    words = "scuttled: log level: info -> debug, until scuttled reload or a restart\n"
+    words = "scuttled: log level: info -> debug, until a restart or scuttled reload\n"
     assert scuttled("logs", "--set-level", "debug") == (0, b"", words)
     done = scuttled("logs", "--set-level", "info")
     assert done.err == "scuttled: the log level is already info\n"

@@ -57,7 +57,7 @@ def doctor(
             state = settings.paint(f"{symptom.state:<4}", _STYLES[symptom.state])
             output.write(output.hanging(f"{state} ", f"{symptom.check}: {symptom.words}", 5))
             if symptom.hint:
-                output.line(f"     hint: {with_program_path(symptom.hint)}")
+                output.line(f"     hint: {with_program_path(settings.with_options(symptom.hint))}")
     failed = [symptom.check for symptom in symptoms if symptom.state == "fail"]
     if failed:
         advice = f": begin with {failed[0]}" if len(failed) > 1 else f": {failed[0]}"

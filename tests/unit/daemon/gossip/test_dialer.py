@@ -85,7 +85,7 @@ async def test_a_refusal_comes_with_a_hint(monkeypatch, caplog):
     async with listening() as nursery:
         peer = a.dial(nursery, NOWHERE)
         await comes_true(lambda: peer.reason == "Connection refused")
-        assert "scuttled serve --listen" in peer.hint
+        assert "on that machine: scuttled doctor" in peer.hint
         monkeypatch.setattr("scuttled.system.transport.streams.is_loopback", lambda host: False)
         peer.wakeup.wake()
         await comes_true(lambda: peer.state == "refused")
