@@ -5,6 +5,7 @@
 
 import json
 
+import pytest
 from support.npm_talk import peer
 from support.waiting import until
 
@@ -64,6 +65,32 @@ def test_events_are_reported_that_were_emitted_while_the_daemon_was_down(fleet):
     b.cli("emit", "new", "2")
     assert tail.line().startswith("event\tnew\t2\t")
     assert tail.process.wait() == 0
+
+
+@pytest.mark.parametrize(
+    ("condition", "code"),
+    [
+        *((met, 0) for met in ("svc/", "svc/*", "s?c/web", "svc/=up", "a*b", "a*b=0", r"a\*b")),
+        *((unmet, 75) for unmet in ("gone/", "svc", "svc/=down", r"svc\/", r"svc/\*", "a*b=1")),
+        ("=up", 2),
+    ],
+)
+def test_wait_takes_patterns_and_a_key_of_that_name_decides_alone(fleet, condition, code):
+    a = fleet.daemon("a")
+    for key, value in {"svc/web": "up", "a*b": "0", "axb": "1", "gone/k": "v"}.items():
+        a.cli("set", key, value)
+    a.cli("del", "gone/k")
+    assert a.cli("wait", "--key", condition, "--timeout", "1s", check=False).returncode == code
+
+
+def test_wait_finds_a_match_among_many_keys_or_in_a_later_write(fleet):
+    a = fleet.daemon("a")
+    with a.client() as client:
+        client.set_many({f"k/{number}": str(number) for number in range(3000)})
+    a.wait("--key", "k/=2999")
+    waiting = _connected(fleet, a, "wait", "--key", "k/*=done")
+    a.cli("set", "k/7", "done")
+    assert waiting.process.wait() == 0
 
 
 def test_wait_outlives_a_restart_and_no_reconnect_does_not(fleet):

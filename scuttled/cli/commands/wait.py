@@ -4,7 +4,7 @@ import math
 import os
 import time
 
-from scuttled.api.patterns import split_at_equals
+from scuttled.api.patterns import is_pattern, split_at_equals
 from scuttled.cli import output
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import command, option
@@ -23,13 +23,14 @@ def wait(
     peers: int | None = option("--peers N", "Until N peers are up.", range(1 << 63)),
     synced: bool = option("--synced", "Until all peers and members have the same data."),
     key: str | None = option(
-        "--key K[=V]", "Until key K exists, with value V if given.", complete="conditions"
+        "--key K[=V]", "Until a key matches K, with value V if given.", complete="conditions"
     ),
 ) -> None:
     r"""Wait until all given conditions hold.
 
-    K ends at the first =. A backslash makes one of * ? / \ = - literal: --key 'a\=b=1' is the key
-    a=b with the value 1.
+    K is a key, a prefix (svc/) or a glob ('db?/*'), and ends at the first =. If a key is named
+    exactly like K, only that one counts. A backslash makes one of * ? / \ = - literal: --key
+    'a\=b=1' is the key a=b with the value 1.
 
     There is no time limit unless --timeout (or SCUTTLED_TIMEOUT) is given. Here it applies to the
     whole command, and the exit code is 75 when it expires. If the daemon restarts, `wait` waits for
@@ -48,6 +49,9 @@ def wait(
     if key is not None:
         name, value = split_at_equals(key)
         conditions |= {"model": settings.model, "key": name}
+        pattern = key if value is None else key.removesuffix(f"={value}")
+        if name and is_pattern(pattern):
+            conditions["pattern"] = pattern
         if value is not None:
             conditions["value"] = os.fsencode(value)
     if not (up or conditions or peers == 0):
