@@ -41,18 +41,22 @@ class CommandLine(NamedTuple):
 
 
 def read_lines(file: BinaryIO, name: str) -> Iterator[CommandLine]:
-    """Yield each line as soon as it is complete. Lines that are too long are not kept in memory."""
+    """Yield each line as soon as it is complete or too long. The rest of a long one is skipped."""
     number = 1
     pending: bytes | None = b""  # the line so far; None once it is too long
     while piece := read_piece(file, name, _PIECE_BYTES):
         for index, part in enumerate(piece.split(b"\n")):
             if index > 0:  # a newline precedes this part
-                yield CommandLine(number, pending)
+                if pending is not None:
+                    yield CommandLine(number, pending)
                 number += 1
                 pending = b""
             if pending is not None:
-                pending = pending + part if len(pending) + len(part) <= LINE_BYTES_MAX else None
-    if pending != b"":
+                pending += part
+                if len(pending) > LINE_BYTES_MAX:
+                    pending = None
+                    yield CommandLine(number, None)
+    if pending:
         yield CommandLine(number, pending)
 
 

@@ -81,10 +81,17 @@ class HttpConnection:
         self._http = h11.Connection(h11.SERVER, HEADERS_BYTES_MAX)
         self._has_unread_body = False  # the body of the current request was not read to its end
         self._is_head = False  # the answer to the current request has no body
+        self._declared_bytes = 0  # of the current request's body; 0 if it comes in chunks
+        self._received = 0  # bytes so far
+
+    def _parsed_bytes(self) -> int:
+        return self._received - len(self._http.trailing_data[0])
 
     async def _next_event(self) -> Any:
         while (event := self._http.next_event()) is h11.NEED_DATA:
-            self._http.receive_data(await self._socket.receive())
+            data = await self._socket.receive()
+            self._received += len(data)
+            self._http.receive_data(data)
         return event
 
     async def next_request(self) -> Request | None:
@@ -98,6 +105,7 @@ class HttpConnection:
             return None
         self._is_head = False
         event = None
+        start = self._parsed_bytes()
         try:
             with trio.move_on_after(IDLE_S):
                 event = await self._next_event()
@@ -109,10 +117,15 @@ class HttpConnection:
         if not isinstance(event, h11.Request):
             return None
         self._is_head = event.method == b"HEAD"
+        if self._parsed_bytes() - start > HEADERS_BYTES_MAX:  # h11 limits only incomplete headers
+            raise h11.RemoteProtocolError("headers too large", error_status_hint=431)
         if event.http_version not in (b"1.0", b"1.1"):
             message = "unsupported HTTP version: use HTTP/1.1"
             raise h11.RemoteProtocolError(message, error_status_hint=505)
         self._has_unread_body = True
+        headers = dict(event.headers)
+        is_chunked = b"transfer-encoding" in headers
+        self._declared_bytes = 0 if is_chunked else int(headers.get(b"content-length", 0))
         method = event.method.decode("ascii").upper()  # `curl -X put` works, too
         return Request.of(method, event.target, event.headers)
 
@@ -122,6 +135,9 @@ class HttpConnection:
         Raises DataError if it is longer than `bytes_max`, TimedOut if it does not arrive, and
         h11.RemoteProtocolError.
         """
+        too_large = f"request body too large (allowed: at most {bytes_max:,} bytes)"
+        if self._declared_bytes > bytes_max:
+            raise DataError(too_large)
         if self._http.they_are_waiting_for_100_continue:
             await self._send(h11.InformationalResponse(status_code=100, headers=[]))
         data = bytearray()
@@ -129,8 +145,7 @@ class HttpConnection:
             while isinstance(event := await self._next_event(), h11.Data):
                 data += event.data
                 if len(data) > bytes_max:
-                    message = f"request body too large (allowed: at most {bytes_max:,} bytes)"
-                    raise DataError(message)
+                    raise DataError(too_large)
             self._has_unread_body = False
             return bytes(data)
         raise TimedOut(f"timed out after {BODY_S:.0f} s waiting for the request body")

@@ -38,6 +38,12 @@ def test_lines_are_joined_from_pieces_up_to_a_maximum_length():
     assert lines(b"x" * LINE_BYTES_MAX, b"\n") == [(1, b"x" * LINE_BYTES_MAX)]
 
 
+def test_a_line_without_an_end_is_refused_at_the_limit():
+    source = io.BytesIO(b"x" * 2 * LINE_BYTES_MAX)
+    assert next(read_lines(source, "pipe")) == (1, None)
+    assert source.tell() < 2 * LINE_BYTES_MAX
+
+
 def test_a_line_is_returned_before_the_next_one_arrives():
     leader, follower = os.pipe()
     with open(leader, "rb") as reader, open(follower, "wb", buffering=0) as writer:

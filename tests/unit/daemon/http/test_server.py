@@ -1,5 +1,6 @@
 """What the HTTP server makes of the bytes of one client."""
 
+import io
 from contextlib import aclosing
 from types import SimpleNamespace
 
@@ -12,7 +13,7 @@ from scuttled.aio import Stream
 from scuttled.api.rows import StreamPart
 from scuttled.daemon.http.app import respond
 from scuttled.daemon.http.messages import Answer, Request, text_answer
-from scuttled.daemon.http.server import HttpConnection
+from scuttled.daemon.http.server import HEADERS_BYTES_MAX, HttpConnection
 from scuttled.errors import DataError
 
 GET = b"GET /%s HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -98,6 +99,32 @@ async def test_an_invalid_request_is_answered_with_the_reason(sent, status):
     answer = await client.receive_some()
     assert answer.startswith(b"HTTP/1.1 " + status)
     assert b'"message":"invalid request: ' in answer
+
+
+@pytest.mark.parametrize("piece", [1, 1000, HEADERS_BYTES_MAX, 1 << 20])
+async def test_the_limit_of_headers_is_exact_however_they_arrive(piece):
+    fitting = GET % (b"a" * (HEADERS_BYTES_MAX - len(GET % b"")))
+    sent = io.BytesIO(fitting * 2 + fitting.replace(b"/a", b"/aa"))
+
+    async def receive_some(most):
+        return sent.read(min(piece, most))
+
+    ours, _ = memory_stream_pair()
+    ours.receive_some = receive_some
+    connection = HttpConnection(ours)
+    for _ in range(2):
+        assert await connection.next_request()
+        await connection.read_body(0)
+        await connection.send(text_answer(""))
+    with pytest.raises(h11.RemoteProtocolError) as caught:
+        await connection.next_request()
+    assert caught.value.error_status_hint == 431
+
+
+async def test_a_body_that_is_declared_too_large_is_refused_before_it_is_sent():
+    connection, _, _ = await requested(PUT % (11, b"Expect: 100-continue\r\n"))
+    with pytest.raises(DataError, match="at most 10 bytes"):
+        await connection.read_body(10)
 
 
 async def test_head_with_another_version_of_http_gets_an_error_without_a_body():
