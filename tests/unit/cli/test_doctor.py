@@ -260,14 +260,15 @@ def test_the_hint_of_doctor_is_never_doctor():
 def test_each_problem_of_a_disk_has_a_hint(monkeypatch, tmp_path):
     wal = tmp_path / "scuttled.db-wal"
     wal.touch()
-    monkeypatch.setattr(os.path, "ismount", lambda path: Path(path) == tmp_path)
+    monkeypatch.setattr(machine, "read_proc", lambda path: "pos:\t0\nmnt_id:\t7\n")
     monkeypatch.setattr(machine, "MOUNTS", tmp_path / "mounts")
     for facts, sync, expected in (
         ({}, "full", None),
         ({"f_bavail": 0}, "full", f"fail 0 B free on {tmp_path}, which holds the state"),
         ({"f_favail": 0}, "full", "fail no inodes free on "),
         ({"f_favail": 0, "f_files": 0}, "full", None),  # there is no fixed number
-        ({"mount": "ext4 ro,nosuid"}, "full", f"fail {tmp_path} is mounted read-only"),
+        ({"mount": "ext4 ro,nosuid"}, "full", f"fail {tmp_path} is mounted read-only, perhaps"),
+        ({"own": "ro,nosuid"}, "full", None),  # not for the daemon, which is running
         ({"wal": machine.WAL_BYTES_MAX + 1}, "full", f"warn {wal} has"),
         ({"mount": "tmpfs rw"}, "normal", f"warn {tmp_path} is on tmpfs: lost when the machine"),
         ({"mount": "tmpfs rw"}, "off", None),
@@ -276,9 +277,10 @@ def test_each_problem_of_a_disk_has_a_hint(monkeypatch, tmp_path):
         ({"mount": "ext4 rw,nobarrier"}, "full", f"warn {tmp_path} is mounted without barriers"),
     ):
         os.truncate(wal, facts.get("wal", 0))
-        mount = facts.get("mount", "ext4 rw")
-        below = f"a {tmp_path} tmpfs ro 0 0\n"  # hidden by the mount that came later
-        (tmp_path / "mounts").write_text(f"{below}a {tmp_path} {mount} 0 0\na / ext4 ro 0 0\n")
+        kind, options = facts.get("mount", "ext4 rw").split()
+        own = f"7 1 0:1 / {tmp_path} {facts.get('own', 'rw')} shared:1 - {kind} a {options}\n"
+        other = f"70 1 0:1 / {tmp_path} ro - tmpfs a ro\n"  # at the same place, but hidden
+        (tmp_path / "mounts").write_text(other + own + other)
         room = {"f_bavail": 1 << 30, "f_frsize": 4096, "f_favail": 9, "f_files": 10, **facts}
         monkeypatch.setattr(os, "statvfs", lambda path, room=room: SimpleNamespace(**room))
         status = {"data": tmp_path, "sync": sync}
