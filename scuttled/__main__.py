@@ -136,7 +136,9 @@ def _invoke(args: list[str], settings: "Settings") -> int:
 
 def _to_scuttled_error(error: Exception) -> "ScuttledError":
     """Return the error to report for any exception. An unexpected one is a bug."""
-    from scuttled.errors import SOFTWARE, TEMPFAIL, ScuttledError, Unavailable
+    from errno import EBADF, EFAULT, EINVAL
+
+    from scuttled.errors import SOFTWARE, TEMPFAIL, ScuttledError, StorageError, Unavailable
 
     if isinstance(error, ScuttledError):
         return error
@@ -145,6 +147,10 @@ def _to_scuttled_error(error: Exception) -> "ScuttledError":
     if isinstance(error, MemoryError):
         hint = "free -h; ulimit -v; for a daemon also scuttled doctor, and storage.max_size"
         return Unavailable("out of memory", code=passing, hint=hint)
+    # The system has refused a valid call: a full or read-only disk, a limit, a missing permission.
+    if isinstance(error, OSError) and error.errno not in (None, EBADF, EFAULT, EINVAL):
+        place = "" if error.filename is None else f"{error.filename}: "
+        return StorageError(f"{place}{error.strerror}")
     if isinstance(error, ImportError) and error.name in sys.stdlib_module_names:
         message = f"this Python ({sys.executable}) was built without a part that scuttled needs"
         hint = "install scuttled with another Python, such as that of your distribution"

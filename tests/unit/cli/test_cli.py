@@ -1,5 +1,6 @@
 """What holds for all commands, and takes a scripted daemon or none."""
 
+import errno
 import os
 import sys
 from unittest.mock import Mock
@@ -80,6 +81,15 @@ def test_without_its_extra_a_command_says_how_to_install_it(tmp_path, command, e
     assert (code, out, list(tmp_path.iterdir())) == (69, "", [])
     assert f"needs the extra '{extra}', which is not installed" in err
     assert f"\nhint: {sys.executable} -m pip install '{package}>=" in err
+
+
+def test_a_failure_of_the_system_is_no_bug(scuttled, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EROFS, "Read-only file system", "/some/file")
+
+    monkeypatch.setattr("scuttled.__main__._invoke", refuse)
+    done = scuttled("version")
+    assert (done.code, done.err) == (74, "scuttled: /some/file: Read-only file system\n")
 
 
 def test_a_bug_exits_with_70_and_a_lack_of_memory_with_69(daemon, scuttled, monkeypatch):
