@@ -144,6 +144,7 @@ class Storage:
         if log is Log.NONE and self._database.is_copy(self._meta):
             aside += set_journal_aside(self.directory.path)
         if aside:
+            self._meta[_CREATED] = -1  # so that no second warning calls that file missing
             self._warnings.append(
                 f"{self.path} was replaced, as by a restore: the writes of another version of it "
                 f"were set aside in {format_names(aside[::-1])}"

@@ -204,6 +204,51 @@ def test_a_child_neither_reads_nor_ends_the_connection_of_its_parent(shared, mod
     assert (code, err) == (0, "")
 
 
+HELD_LOCK = """
+import threading
+request = {"wait_s": None, "model": model, "key": "k"}
+thread = threading.Thread(target=lambda: client.request("wait", **request))
+thread.start()
+while not client._connection._is_awaited:
+    os.sched_yield()
+if not (child := fork()):
+    client.set("k", 1, model=model)
+    os._exit(0)
+assert os.waitpid(child, 0)[1] == 0
+thread.join()
+"""
+
+
+@forks
+def test_a_child_does_not_need_the_lock_that_another_thread_held(shared, model, how):
+    code, _, err = run_program(sys.executable, "-c", FORKS + HELD_LOCK, shared.socket, model, how)
+    assert (code, err) == (0, "")
+
+
+FORK_IN_A_TASK = """
+import asyncio
+from scuttled import aio
+
+async def main():
+    async with aio.Client([socket]).watch(model=model) as changes:
+        change = asyncio.ensure_future(anext(changes))
+        await asyncio.sleep(0)
+        if not (child := fork()):
+            return  # the end of the event loop cancels the child's copy of the task
+        assert os.waitpid(child, 0)[1] == 0
+        client.set("k", 1, model=model)
+        print((await change).key)
+
+asyncio.run(main())
+"""
+
+
+def test_a_child_that_leaves_the_event_loop_does_not_stop_the_watch_of_its_parent(shared, model):
+    program = FORKS + FORK_IN_A_TASK
+    _, out, err = run_program(sys.executable, "-c", program, shared.socket, model, "python")
+    assert out == "k\n", err
+
+
 ORPHAN = """
 gone, alive = os.pipe()
 registration = client.register(model, 1, drain=0)

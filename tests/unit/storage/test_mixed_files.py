@@ -131,6 +131,7 @@ def test_the_first_write_after_a_backup_does_not_undo_its_restore(
     run = Run(home)
     assert run.keys() == "a"
     assert all(str(path) in run.warnings for path in home.glob("*.damaged*"))
+    assert not ("was replaced" in run.warnings and "is missing" in run.warnings)
     killed(run.to_journal("c"), home)
     assert Run(home).keys() == "ac"
 
