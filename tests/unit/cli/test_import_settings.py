@@ -83,7 +83,9 @@ def test_yaml_that_a_type_would_change_stays_text_with_a_note(text):
         ("ini", 'a="1"\n', {"a": "1"}, "--format ini reads other"),
         ("properties", "a=1\nb=C:\\dir\n", {"a": "1", "b": "C:dir"}, "line 2: a backslash"),
         ("properties", 'a="1"\n', {"a": '"1"'}, "the quotes"),
-        ("properties", "a=1 \n", {"a": "1 "}, "the space after"),
+        ("properties", "a=1 \n", {"a": "1 "}, "the space around"),
+        ("properties", "a\xa0=1\n", {"a\xa0": "1"}, "the space around"),
+        ("yaml", "a:\n\xa0b: x\n", {"a": b"null", "\xa0b": "x"}, "line 2: the space around"),
     ],
 )
 def test_a_value_in_doubt_is_read_with_a_note(extension, text, expected, note):

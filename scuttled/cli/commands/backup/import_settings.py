@@ -36,6 +36,12 @@ def _fail_at(source: Source, content: str, number: int, problem: str) -> NoRetur
     source.fail(problem)
 
 
+def _note_spaces(source: Source, text: str) -> None:
+    """Report what a parser has not taken for a separator, such as a no-break space."""
+    if text != text.strip(f" \t\xa0{BOM}"):
+        source.note("the space around a name or value is part of it", text)
+
+
 def _is_quoted(value: str) -> bool:
     return len(value) > 1 and value[0] == value[-1] and value[0] in "'\""
 
@@ -126,6 +132,9 @@ class _YamlBuilder:
         self._size += _NODE_CHARS
         if isinstance(event, self._yaml.ScalarEvent):
             self._size += len(event.value)
+            self._source.number = event.start_mark.line + 1
+            if not event.style:
+                _note_spaces(self._source, event.value)
             is_plain = not (is_name or event.style or event.tag)
             tag, value = "str", self._plain(event) if is_plain else event.value
         elif isinstance(event, self._yaml.SequenceStartEvent):
@@ -177,7 +186,6 @@ class _YamlBuilder:
             **dict.fromkeys(("int", "float"), "a number would be written differently"),
         }.get(tag.removeprefix(_CORE_TAG))
         if advice:
-            self._source.number = event.start_mark.line + 1
             self._source.note(f"stored as text ({advice})", text)
         return text
 
@@ -312,8 +320,8 @@ def read_properties(source: Source) -> Iterator[Entry]:
                 pairs.append((item.key, item.value))
                 if _is_quoted(item.value):
                     source.note("the quotes around a value are part of it", item.value)
-                if item.value.endswith((" ", "\t")):
-                    source.note("the space after a value is part of it", item.value)
+                _note_spaces(source, item.key)
+                _note_spaces(source, item.value)
                 if re.search(r"\\(?![tnrfu])\w", item.source.replace("\\\\", "")):
                     source.note("a backslash is dropped, as in Java (write it as \\\\)")
             source.number += item.source.count("\n")
