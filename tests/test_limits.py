@@ -86,6 +86,11 @@ ROWS = {
         "cli.commands.backup.import_json.JSON_CHARS_MAX",
         "cli.commands.backup.import_json.MODEL_LINE_CHARS_MAX",
     ],
+    "in a settings file to import: its length, or what aliases repeat; nesting; a property": [
+        "cli.commands.backup.import_settings.FILE_CHARS_MAX",
+        "cli.commands.backup.import_settings.LEVELS_MAX",
+        "cli.commands.backup.import_settings.CONTINUED_LINES_MAX",
+    ],
     "URL and headers of an HTTP request": ["daemon.http.server.HEADERS_BYTES_MAX"],
     "keys in a request for leases": ["daemon.http.app.LEASES_MAX"],
     "a line of an npm peer; nesting of a value that it gets; parts of its bucket": [
@@ -155,7 +160,7 @@ UNLISTED = (
 # Sizes are in bytes, and times in ms.
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GB": 10**9, "hour": 3_600_000, "days": 86_400_000}
 UNITS |= {"GiB": 1 << 30, "ms": 1, "s": 1000}
-COUNTS = ("", "bytes", "characters", "levels", "each", "elements", "file descriptors")
+COUNTS = ("", "bytes", "characters", "levels", "lines", "each", "elements", "file descriptors")
 UNITS |= dict.fromkeys(COUNTS, 1)
 
 
