@@ -28,7 +28,7 @@ jobs:
         run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the long tests run earlier releases
+          fetch-depth: 0 # earlier releases are installed from the history
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:

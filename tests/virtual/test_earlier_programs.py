@@ -25,7 +25,7 @@ from scuttled.cli.commands.backup.import_models import plain_state
 from scuttled.cli.context import Settings
 from scuttled.client import Client, Row, Stream
 from scuttled.core.models.registry import MODELS
-from scuttled.core.replica.change import TEXT, make_change
+from scuttled.core.replica.change import BYTES, TEXT, make_change
 from scuttled.core.slots import Slots
 from scuttled.errors import Refused
 
@@ -241,3 +241,13 @@ def test_deletions_that_are_shed_raise_the_floor_unless_the_node_was_alone():
         del model["k"]
         assert model.shed_deletions(alone=alone)
         assert len(model.floor) == (0 if alone else 1)
+
+
+def test_a_lost_ttl_is_not_a_replaced_kind():
+    model = Map()
+    now_ms = model.now_ms()
+    model.write(make_change(b"lease", TEXT, b"", now_ms + 3_600_000), now_ms)
+    model.write(make_change(b"blob", BYTES), now_ms)
+    slots = [b"lease", b"blob"]
+    changes = [make_change(slot, TEXT) for slot in slots]
+    assert model.replaced_kinds(slots, changes, now_ms) == {1: BYTES}

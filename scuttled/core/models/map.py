@@ -165,6 +165,13 @@ class Map(Slots, MutableMapping[str, Any]):
             written[slot] = new
         return replaced
 
+    def replaced_kinds(
+        self, slots: Sequence[bytes], changes: Sequence[bytes], wall_ms: int
+    ) -> dict[int, int]:
+        """Return the old kind, by index, for those `losses` that give a key another kind."""
+        kinds = {at: old & KIND_BITS for at, old in self.losses(slots, changes, wall_ms).items()}
+        return {at: kind for at, kind in kinds.items() if kind != changes[at][0] & KIND_BITS}
+
     @property
     def ttl_ms(self) -> int:
         """The TTL of keys that are set without one, in ms. 0: they do not expire."""

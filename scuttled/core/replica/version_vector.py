@@ -87,7 +87,9 @@ class Clock:
         """Cover `source` up to `timestamp`. Returns False if the clock already did."""
         return self.merge(((source, timestamp),))
 
-    rise = advance  # its name in release 0.2.0
+    def rise(self, source: Source, timestamp: int) -> bool:
+        """Call `advance`, which had this name in release 0.2.0."""
+        return self.advance(source, timestamp)
 
     def drop(self, source: Source) -> None:
         """Stop covering a source. This is safe: a clock may claim less than the state holds."""
