@@ -122,7 +122,7 @@ def _decode(body: bytes) -> Message:
     except ValueError as error:  # includes the other errors of msgpack
         raise RemoteProtocolError(f"control frame is not msgpack: {error}") from error
     if not isinstance(message, dict):
-        raise RemoteProtocolError(f"control frame holds a {type(message).__name__}, not a map")
+        raise RemoteProtocolError(f"control frame holds {type(message).__name__}, not a map")
     return message
 
 

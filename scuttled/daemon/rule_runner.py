@@ -3,23 +3,26 @@
 Each rule is a separate process that runs the same command as a person would: `scuttled render` or
 `scuttled watch`. So a slow template or command does not affect gossip. A process that ends is
 started again with backoff. Its output goes to the log. `status` shows a problem for
-each file that can't be written, and for each command whose last run has failed.
+each file that can't be written, and for each command whose last run has failed. `watch` and `on`
+report such runs over the control socket, whether a rule or a person has started them.
 """
 
 import hashlib
 import logging
 from collections.abc import Iterable
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 import trio
 
-from scuttled.config.settings import Config, OnRule, RenderRule, shell_argv
+from scuttled.config.settings import Config, OnRule, RenderRule
 from scuttled.core.notices import Problem
 from scuttled.errors import CANTCREAT
 from scuttled.system.environment import Environment
 from scuttled.util.backoff import Backoff
 from scuttled.util.strict_json import read_object
+from scuttled.util.variables import RULE_VARIABLE
 
 logger = logging.getLogger(__name__)
 
@@ -29,7 +32,7 @@ STEADY_S = 60.0  # after a run of this length, the next pause is short again
 # Subdirectory of the state directory with one cursor file per `[[on]]` rule. The cursor records
 # which changes and events the rule has handled.
 CURSOR_DIR = "on"
-_RUN_REPORT = '{"v":1,"run":'  # how `on` and `watch` begin a report on their command
+REPORTS_SHOWN_MAX = 100  # so that the answer to `status` fits into a frame
 
 Rule = RenderRule | OnRule
 
@@ -45,6 +48,7 @@ class RuleRunner:
         self._nursery: trio.Nursery | None = None  # None until `keep_running`
         self._running: dict[Rule, trio.CancelScope] = {}
         self._failures: dict[Rule, tuple[str, str]] = {}  # message and hint
+        self._reports: dict[object, Problem] = {}  # of `watch` and `on`, by their connection
 
     async def keep_running(self) -> None:
         """Run the rules until cancelled. Then end all processes and wait for them."""
@@ -61,12 +65,24 @@ class RuleRunner:
             self._reconcile()
 
     def problems(self) -> list[Problem]:
-        """Return a problem for each rule that currently fails."""
-        return [
+        """Return a problem for each rule, and each command of a listener, that currently fails."""
+        failures = [
             Problem("rule", f"{rule}: {message}", hint, about=str(rule))
             for rule, (message, hint) in self._failures.items()
             if rule in self._rules
         ]
+        return [*failures, *islice(self._reports.values(), REPORTS_SHOWN_MAX)]
+
+    def report_run(self, connection: object, problem: Problem | None, is_running: bool) -> None:
+        """Log the problem of a listener's command, and keep it until the next call for this
+        connection. None ends it."""
+        if problem is None:
+            self._reports.pop(connection, None)
+            return
+        if not is_running and problem.about in map(str, self._rules):
+            problem = problem._replace(message=self._environment.with_sandbox(problem.message))
+        self._reports[connection] = problem
+        logger.warning("%s", problem.message)
 
     def _reconcile(self) -> None:
         """Stop rules that are no longer wanted, and start new ones."""
@@ -92,7 +108,9 @@ class RuleRunner:
                     args = rule.arguments(cursor)
                 try:
                     code = await self._environment.run_scuttled(
-                        ["--socket", self._socket, *args], partial(self._on_output, rule)
+                        ["--socket", self._socket, *args],
+                        partial(self._on_output, rule),
+                        {RULE_VARIABLE: str(rule)} if isinstance(rule, OnRule) else None,
                     )
                     reason = f"exited with code {code}"
                 except* (OSError, RuntimeError) as group:  # RuntimeError: no thread
@@ -126,32 +144,24 @@ class RuleRunner:
 
     def _on_output(self, rule: Rule, is_stderr: bool, line: str) -> None:
         """Log a line that the process of `rule` wrote, or update the state of the rule from it."""
-        if (start := line.rfind(_RUN_REPORT)) > 0:  # the command has not ended its last line
-            self._on_output(rule, is_stderr, line[:start])
-            line = line[start:]
         fields = read_object(line)
         if "v" not in fields:  # the output of a user's command, which may be JSON, too
             fields = {}
         message = str(fields.get("message"))
         hint = str(fields.get("hint", ""))
         is_fatal = is_stderr and "code" in fields
-        if isinstance(rule, RenderRule):
-            is_about_rule = fields.get("path") == rule.dest
-            is_failure = is_fatal
-            if fields.get("code") == CANTCREAT:  # usually the unit's sandbox or a folder's owner
-                hint = hint or "scuttled help permissions"
-        else:  # a fatal error may come from a command that the rule has run
-            is_about_rule = fields.get("run") == shell_argv(rule.run)
-            is_failure = False
+        # An error in the output of `[[on]]` may come from a command that the rule has run.
+        is_render = isinstance(rule, RenderRule)
+        is_about_rule = isinstance(rule, RenderRule) and fields.get("path") == rule.dest
         result = fields.get("result") if is_about_rule else None
-        if result in ("written", "unchanged", "over"):
+        if result in ("written", "unchanged"):
             self._failures.pop(rule, None)
             if result == "written":
                 logger.info("%s: written", rule)
-        elif is_failure or result in ("failed", "long"):
-            if isinstance(rule, OnRule):
-                hint = hint or "scuttled logs"
-            message = message if result == "long" else self._environment.with_sandbox(message)
+        elif result == "failed" or (is_render and is_fatal):
+            if fields.get("code") == CANTCREAT:  # usually the unit's sandbox or a folder's owner
+                hint = hint or "scuttled help permissions"
+            message = self._environment.with_sandbox(message)
             self._failures[rule] = (message, hint)
             logger.warning("%s: %s", rule, message)
         elif is_fatal:

@@ -26,6 +26,7 @@ from scuttled.core.replica.version_vector import Clock
 from scuttled.errors import DataError, RemoteProtocolError, TooManySources, UsageError
 from scuttled.system.whole_file import is_stream, open_stream, replacing, sync_folder
 from scuttled.util.length_prefixed import HEADER_BYTES, FrameReader
+from scuttled.util.units import a_model, counted
 
 MAX_SKEW_MS = 60_000  # how far a timestamp may be ahead of the wall clock (I9)
 DUMP_BYTES = 64 << 10  # size of the updates in one frame
@@ -161,7 +162,10 @@ def _read_into(model: Scuttlebutt, file: IO[bytes], limit: Stamp) -> None:
             raise DataError("unexpected data after the end of the saved model")
         if number == 0 and isinstance(message, ClockMessage):
             if message.data_type != model.data_type:
-                raise DataError(f"the file contains a {message.data_type}, not a {model.data_type}")
+                raise DataError(
+                    f"the file contains {a_model(message.data_type)}, "
+                    f"not {a_model(model.data_type)}"
+                )
             model.floor.merge(message.floor.items())
         elif number and isinstance(message, FoldMessage):
             for packed in message.lists:
@@ -175,7 +179,7 @@ def _read_into(model: Scuttlebutt, file: IO[bytes], limit: Stamp) -> None:
             received = model.receive(message.runs, limit)
             if received.refused:
                 raise DataError(
-                    f"{received.refused} updates are stamped in the future",
+                    f"{counted(received.refused, 'update')} stamped in the future",
                     hint="if the clock of this machine is right: load(model, file, future=True)",
                 )
             if received.unverified:

@@ -216,7 +216,7 @@ class Flusher:
         if batch is not None:
             self.durability.note_in_database(batch)
             if self.durability.failure:
-                message = "the disk accepts writes again after %d failures"
+                message = "the disk accepts writes again (failed attempts: %d)"
                 logger.info(message, self._backoff.failures)
                 self.durability.set_failure("")
                 self._backoff.reset()

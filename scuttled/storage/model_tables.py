@@ -33,6 +33,7 @@ from scuttled.core.replica.checkpoint import ModelBatch, SavedModel, Updates
 from scuttled.core.replica.update import Source
 from scuttled.storage.errors import check_intact, corrupt_rows
 from scuttled.storage.schema import PLACE_BITS, block_crc, entry_crc, seed, time_crc
+from scuttled.util.units import counted
 
 BLOCK_MIN = 64  # with fewer updates, each has a row, which frees its space as soon as it is deleted
 # Size of the records in a block. It bounds what is read and written when a block is thinned.
@@ -140,7 +141,7 @@ class ModelTables:
             numbers = [number for _, number, _, _ in chunk]
             seeds = {number: seed(sources[number], self._name) for number in set(numbers)}
             bad = sum([crc32(record, seeds[s] ^ at) != crc for at, s, record, crc in chunk])
-            check_intact(not bad, self._path, f"{bad} rows of model {self._name}")
+            check_intact(not bad, self._path, f"{counted(bad, 'row')} of model {self._name}")
             yield Updates(
                 [position for position, _, _, _ in chunk],
                 [sources[number] for number in numbers],

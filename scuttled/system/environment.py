@@ -11,7 +11,7 @@ import resource
 import select
 import sys
 import time
-from collections.abc import Callable, MutableMapping, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from importlib.util import find_spec
@@ -115,14 +115,19 @@ class Environment:
         """Run blocking work in a thread, if there is one; see `threads.in_thread_or_inline`."""
         return await threads.in_thread_or_inline(partial(work, *args), limiter=limiter)
 
-    async def run_scuttled(self, args: Sequence[str], on_line: Callable[[bool, str], None]) -> int:
+    async def run_scuttled(
+        self,
+        args: Sequence[str],
+        on_line: Callable[[bool, str], None],
+        variables: Mapping[str, str] | None = None,
+    ) -> int:
         """Run `scuttled` with the arguments `args` and return its exit code. Raises OSError.
 
         `on_line(is_stderr, line)` is called for each line of output. On cancellation, the command
         and all its descendants are stopped. If the daemon itself is killed, the command ends when
-        it finds its output closed.
+        it finds its output closed. `variables` are added to its environment.
         """
-        env = self._variables_for_children()
+        env = {**self._variables_for_children(), **(variables or {})}
         if args[0] == "--socket":  # so that the commands of a rule find the same daemon
             env["SCUTTLED_SOCKET"] = args[1]
         argv = [*scuttled_command(), *args]

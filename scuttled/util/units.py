@@ -87,6 +87,13 @@ def counted(count: int, noun: str = "key") -> str:
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
+def a_model(data_type: str) -> str:
+    """Return `a map`, for use in a sentence. The name of a custom type may be any kind of word."""
+    if data_type in ("counter", "doc", "log", "map", "sequence", "set", "value"):
+        return f"a {data_type}"
+    return "a list of events" if data_type == "events" else f"a model of type {data_type:.40}"
+
+
 def natural_key(name: str) -> tuple[list[tuple[str, int, str]], str]:
     """Return a sort key that orders names as people do: n2 before n10, and in any case."""
     parts = re.findall(r"([^0-9]*)0*([0-9]*)", name.casefold())

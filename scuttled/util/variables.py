@@ -5,6 +5,9 @@ from collections.abc import Mapping
 
 QUOTES = ('"', "'")
 
+# The daemon sets this for the process of an `[[on]]` rule: the name of the rule.
+RULE_VARIABLE = "_SCUTTLED_RULE"
+
 
 def variable(environ: Mapping[str, str], name: str) -> str | None:
     """Return a value without the spaces and the pair of quotes around it; None if it is not set.

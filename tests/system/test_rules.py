@@ -62,6 +62,7 @@ def test_the_command_of_a_rule_uses_its_daemon_and_outlives_it_without_a_repeat(
     os.mkfifo(gate := tmp_path / "gate")
     script, ran = tmp_path / "deploy", tmp_path / "ran"
     script.write_text(f"""
+        [ -z "${{_SCUTTLED_RULE+set}}" ] || exit 9
         version=$(cat); echo $version >> {ran}
         [ $version != slow ] || exec cat {gate} > /dev/null
         {shlex.join(scuttled_command())} get $version

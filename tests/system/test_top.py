@@ -17,7 +17,7 @@ def test_the_screen_outlives_its_daemon_and_shows_peers_that_died_first(fleet):
     a = fleet.daemon("a", peers=["b"])
 
     async def scene(view):
-        text = await view.shows("healthy, 1 of 1 peers up", "b     up")
+        text = await view.shows("2 of 2 machines up", "healthy", "b     up")
         assert text.index("a     self") < text.index("b     up")
         b.kill9()
         text = await view.shows("degraded", "is down", "b     silent")
@@ -25,7 +25,7 @@ def test_the_screen_outlives_its_daemon_and_shows_peers_that_died_first(fleet):
         assert rows.index("\nb ") < rows.index("\na ")
         assert "why: " not in rows, "the header has the reason"
         b.start()
-        await view.shows("healthy, 1 of 1 peers up", "b     up")
+        await view.shows("2 of 2 machines up", "healthy", "b     up")
         await view.press("5")
         await view.shows("info   ", "link to b is up")
         await view.press("4")

@@ -57,11 +57,11 @@ def test_a_users_type_is_replicated_saved_and_called(fleet):
     a.wait("--peers", "1", "--synced")
     assert "differ" not in a.text("verify")
     for command, words in (
-        ("ls", "is a longest, which has no keys"),
-        ("set k v", "is a longest, not a map"),
-        ("emit e", "is a longest, not a events"),
+        ("ls", "is a model of type longest, which has no keys"),
+        ("set k v", "is a model of type longest, not a map"),
+        ("emit e", "is a model of type longest, not a list of events"),
         ("call shout", "shout"),
-        ("model drop best --yes", "is a longest, which can't be dropped"),
+        ("model drop best --yes", "is a model of type longest, which can't be dropped"),
     ):
         assert words in a.fails(1, "-m", "best", *command.split()), command
 

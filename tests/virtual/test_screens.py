@@ -1,10 +1,13 @@
 """What `status`, `peers` and `members` show of a cluster that is not fully linked."""
 
+import re
+
 import pytest
 from support.waiting import until
 
 from scuttled.cli import output
 from scuttled.cli.commands import running_daemon as status
+from scuttled.core.notices import Problem
 
 
 def table(daemon, command):
@@ -62,3 +65,56 @@ def test_status_and_top_say_that_a_node_has_not_caught_up(fleet):
     fleet.daemon("a")
     b.wait("--synced")
     assert "caught up" not in b.on_terminal("top", "-n", "1")[1]
+
+
+def screen(daemon, *args):
+    return daemon.on_terminal(*args, "--color", "never")[1].splitlines()
+
+
+def test_the_first_line_names_a_silent_machine_and_the_cause(fleet):
+    a, b, c = fleet.chain("a", "b", "c")
+    assert screen(b, "status")[0] == "3 of 3 machines up"
+    a.kill9()
+    until(lambda: b.missed() == c.missed() == {"a"}, "the verdict")
+    first, hint, *others = screen(b, "status")
+    assert re.fullmatch(r"2 of 3 machines up; a silent for \d+s \(.*refused.*\)", first)
+    assert " ".join([hint, *others]).split()[:4] == ["hint", "start", "it", "again"]
+    assert first in screen(b, "top", "-n", "1")[0]
+    assert "peers up" not in " ".join(others)
+    assert f"scuttled --socket {b.socket} forget a" in " ".join(
+        " ".join(screen(b, "status", "--socket", b.socket)).split()
+    )
+
+
+def test_the_first_line_is_the_most_important_problem_while_all_machines_are_up(fleet):
+    a, _ = fleet.chain("a", "b")
+    problems = [Problem("new", "unranked"), Problem("skew", "2 s off"), Problem("disk", "it fails")]
+    a.daemon.parts.status.add_problem_source(lambda: problems)
+    *lines, node = screen(a, "status")[:4]
+    assert lines == ["it fails", "problem  2 s off", "problem  unranked"]
+    assert node.endswith("degraded, 3 problems, 2 of 2 machines up")
+
+
+def test_the_first_line_of_a_lone_node_says_why_its_peer_is_missing(fleet):
+    b = fleet.daemon("b", peers=["a"])
+    fleet.time.sleep(10)
+    assert re.fullmatch(
+        "no other node is linked: .*; peer .*refused.*", b.ask("status")["headline"]
+    )
+
+
+@pytest.mark.parametrize("removal", ["forget", "expel", "part"])
+def test_no_hint_undoes_a_removal(fleet, removal):
+    if removal == "expel":  # only members that were invited can be expelled
+        b = fleet.daemon("b")
+        a = fleet.daemon("a", args=["--join", b.text("invite").strip()])
+        fleet.wait_for_members(a, b)
+    else:
+        a, b = fleet.chain("a", "b")
+    if removal == "forget":
+        a.kill9()
+    b.cli(removal, a.address if removal == "part" else "a")
+    for seconds in (1, 30, 600):
+        fleet.time.sleep(seconds)
+        hints = " ".join(problem["hint"] for problem in b.ask("status")["diagnoses"])
+        assert not re.search("scuttled (join|invite)", hints)

@@ -169,7 +169,7 @@ def _bench_run(
                 raise Refused(message, hint="scuttled members")
             if len(others) < min_members:
                 raise Refused("no other member to replicate to", hint="scuttled members")
-        amount = f"{counted(count)} of {size:,} bytes, {format_bytes(count * size)}"
+        amount = f"{counted(count)} of {counted(size, 'byte')}, {format_bytes(count * size)}"
         replicas = f", replicated to {counted(len(others), 'other member')}" if others else ""
         if count * size > _CONFIRM_ABOVE_BYTES:
             settings.check_can_ask(f"write {amount}", yes=yes)

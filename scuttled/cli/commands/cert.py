@@ -435,7 +435,7 @@ def check(
     )
     bad = [row for row in rows if row["state"] not in ("good", "unused")]
     if bad:
-        raise Refused(f"{len(bad)} of {len(rows)} certificates have problems")
+        raise Refused(f"certificates with problems: {len(bad)} of {len(rows)}")
 
 
 def _certificate_fields(certificate: "Certificate") -> dict[str, Any]:

@@ -125,6 +125,11 @@ def show_peers(settings: Settings, rows: list[PeerRow]) -> None:
         "SEEN": seen_cell,
         "VERSION": lambda peer: peer["version"] or "-",
     }
+
+    def notes(peer: PeerRow) -> list[str]:
+        hint = settings.with_options(peer.get("hint") or "")
+        return [*map(": ".join, labelled_notes(peer["reason"], hint))]
+
     if settings.form == "table":
         rows = sorted(rows, key=_by_name)
         cells = _narrowed(cells, rows, "VERSION")
@@ -134,7 +139,7 @@ def show_peers(settings: Settings, rows: list[PeerRow]) -> None:
         "name node address state rtt_ms lag lag_ms seen_ms version reason hint configured"
         " reachable",
         fields=lambda p: {**p, "seen": rfc3339(p["seen_ms"])} if p.get("seen_ms") else p,
-        notes=lambda p: [*map(": ".join, labelled_notes(p["reason"], p.get("hint")))],
+        notes=notes,
         unknown="-",
         styles=STYLES,
     )

@@ -28,6 +28,8 @@ def get(
     A pipe receives exactly the bytes that were stored. On a terminal, a newline is added and
     unprintable bytes are shown as \\xNN.
 
+    With -l, in a pipe: lines of KEY VALUE REV NODE TIME_MS KIND EXPIRES_MS.
+
     Examples:
         scuttled set greeting hello && scuttled get greeting
         scuttled get -l greeting
@@ -112,13 +114,14 @@ def _show_long(settings: Settings, key: str, answer: "dict[str, Any]") -> None:
 def key_facts(key: str, answer: "dict[str, Any]") -> "dict[str, Any]":
     """Return what people want to know about a key, from the answer to a `get` request."""
     from scuttled.api.json_form import revision, rfc3339
+    from scuttled.util.units import counted
 
     node, ms = revision(answer["rev"])
     expires_ms = answer["expires_ms"]
     return {
         "key": key,
         "value": answer["value"],
-        "kind": f"{answer['kind']}, {len(answer['value']):,} bytes",
+        "kind": f"{answer['kind']}, {counted(len(answer['value']), 'byte')}",
         "rev": answer["rev"],
         "node": f"{answer['name']} ({node})" if answer["name"] else node,
         "time": rfc3339(ms),

@@ -1,7 +1,7 @@
 """`scuttled status`, and small commands for the same daemon: `reload`, `leave` and `version`."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, cast
 
 from scuttled.api.limits import SKEW_MS
@@ -23,9 +23,11 @@ _ABSENT_MAX = 20  # members that are not up, in the table
 def status(
     settings: Settings, check: bool = option("--check", "Exit with 1 if something is wrong.")
 ) -> None:
-    """Show node, models, links, rates and storage. -q shows nothing, for use with --check.
+    """Show problems, node, links, rates and storage.
 
-    The table has the peers of this node, and the members that are not up.
+    The first line is the most important problem, or else how many machines are up. The table has
+    the peers of this node, and the members that are not up. -q shows nothing, for use with --check.
+    In a pipe: lines of FIELD VALUE.
 
     Examples:
         scuttled status
@@ -42,10 +44,10 @@ def status(
             is_json = isinstance(value, dict | list | bool)  # stays JSON
             output.write(output.plain_line([name, dump_json(value) if is_json else value]))
     else:
-        for message in headlines(answer):
-            output.line(message)
-        for label, message in detail_rows(answer):
-            output.write(output.hanging(f"{label:<9}", message, 9))
+        output.line(headline(answer))
+        _write_rows(problem_rows(answer, settings.with_options))
+        output.line(node_line(answer))
+        _write_rows(detail_rows(answer))
         if answer["links"]:
             output.write("\n")
             show_peers(settings, machine_rows(answer))
@@ -62,6 +64,11 @@ def status(
         hints = [problem["hint"] for problem in diagnoses(answer) if problem["hint"]]
         message = problems or "the daemon gave no reason"
         raise Refused(f"{_label(answer)} is degraded: {message}", hint=hints[0] if hints else "")
+
+
+def _write_rows(rows: Iterable[tuple[str, str]]) -> None:
+    for label, message in rows:
+        output.write(output.hanging(f"{label:<9}", message, 9))
 
 
 def machine_rows(status: StatusFields) -> list[PeerRow]:
@@ -86,15 +93,26 @@ def _label(status: StatusFields) -> str:
     return status["name"] or status["node"]
 
 
-def headlines(status: StatusFields) -> list[str]:
-    """Return how many machines of the cluster are up, and the state of this node."""
-    verdict = "healthy" if status["healthy"] else "degraded"
-    if not status.get("caught_up", True):
-        verdict += ", not caught up"
+def headline(status: StatusFields) -> str:
+    """Return the most important problem and its cause, or else how many machines are up."""
+    if "headline" in status:
+        return status["headline"]
+    # Older daemons have none, and the oldest have no summary.
     peers = f"{status['peers_up']} of {status['peers_configured']} peers up"
-    node = f"{_label(status)} ({status['node']})  {verdict}, {peers}"
-    # Older daemons have no summary.
-    return [status["summary"], node] if "summary" in status else [node]
+    return next(iter(status["problems"]), status.get("summary", peers))
+
+
+def node_line(status: StatusFields) -> str:
+    """Return the state of this node, and how many machines are up unless the headline has that."""
+    parts = ["healthy" if status["healthy"] else "degraded"]
+    if not status.get("caught_up", True):
+        parts.append("not caught up")
+    if status["problems"]:
+        parts.append(counted(len(status["problems"]), "problem"))
+    machines = status.get("summary", "").partition(";")[0]
+    if not headline(status).startswith(machines):
+        parts.append(machines)
+    return f"{_label(status)} ({status['node']})  {', '.join(parts)}"
 
 
 def facts_line(status: StatusFields) -> str:
@@ -109,8 +127,19 @@ def diagnoses(status: StatusFields) -> list[ProblemRow]:
     return status.get("diagnoses") or list(bare)
 
 
+def problem_rows(
+    status: StatusFields, with_options: Callable[[str], str]
+) -> Iterator[tuple[str, str]]:
+    """Yield the labels and texts that follow the headline: its hint, and the other problems."""
+    for number, problem in enumerate(diagnoses(status)):
+        if number:
+            yield "problem", problem["words"]
+        if problem["hint"]:
+            yield "  hint", with_program_path(with_options(problem["hint"]))
+
+
 def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
-    """Yield the labels and texts between the headlines and the table of links."""
+    """Yield the labels and texts between the line of the node and the table of links."""
     process = f"up {format_duration(status['uptime_s'])}  pid {status['pid']}"
     yield "node", f"{process}  scuttled {status['version']}  cluster {status['cluster']}"
     listen = status["listen"] or "-"
@@ -145,8 +174,8 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
         yield "clear", f"{links} not encrypted: anyone on the network can read them"
     yield "gossip", f"in {status['rate_in']:.1f} updates/s  out {status['rate_out']:.1f} updates/s"
     received, sent = format_bytes(status["bytes_in"]), format_bytes(status["bytes_out"])
-    updates = f"in {status['updates_in']:,} updates ({received})"
-    yield "total", f"{updates}  out {status['updates_out']:,} updates ({sent})"
+    updates = f"in {counted(status['updates_in'], 'update')} ({received})"
+    yield "total", f"{updates}  out {counted(status['updates_out'], 'update')} ({sent})"
 
     # The limits of flow control and their reasons, or one line if there is no limit.
     flows = status.get("flow", [])
@@ -171,7 +200,7 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
         yield "storage", "memory only: everything is lost when the daemon stops"
     if abs(status["skew_ms"] or 0) >= SKEW_MS or status["future"]:
         skew = format_duration(abs(status["skew_ms"] or 0) / 1000)
-        refused = f"{status['future']:,} updates from the future rejected"
+        refused = f"{counted(status['future'], 'update')} from the future rejected"
         yield "clock", f"differs from a peer by {skew}, {refused}"
     if rejected := status.get("doubted"):
         causes = ", ".join(f"{count:,} {cause}" for cause, count in sorted(rejected.items()))
@@ -188,10 +217,6 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
         for event in events:
             age = format_duration(max(now_ms - event["at_ms"], 0) / 1000)
             yield label, f"{age} ago: {event['words']}"
-    for problem in diagnoses(status):
-        yield "problem", problem["words"]
-        if problem["hint"]:
-            yield "  hint", with_program_path(problem["hint"])
 
 
 @command("reload")

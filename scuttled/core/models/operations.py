@@ -6,6 +6,7 @@ from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
 from scuttled.errors import Refused, UsageError
+from scuttled.util.units import a_model
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -96,7 +97,8 @@ def call(model: Any, name: str, args: Iterable[Any]) -> Any:
     known = operations(model.__class__)
     if name not in known:
         raise Refused(
-            f"no operation '{name}' in a {model.data_type} (allowed: {', '.join(sorted(known))})"
+            f"no operation '{name}' in {a_model(model.data_type)} "
+            f"(allowed: {', '.join(sorted(known))})"
         )
     op = known[name]
     given = list(args)

@@ -10,6 +10,7 @@ from scuttled.api.status import ModelRow, StatusFields
 from scuttled.core.models.registry import MODELS
 from scuttled.core.node.catalog import is_dropped
 from scuttled.core.node.node import Node
+from scuttled.core.notices import Problem
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
 from scuttled.core.replica.update import Instant
@@ -29,6 +30,7 @@ from scuttled.daemon.control.operation import (
 from scuttled.errors import NoCommonProtocol, UsageError
 from scuttled.system.histogram import BOUNDS_S
 from scuttled.system.logs import KeptLine, LogRing
+from scuttled.util.printable import one_line
 from scuttled.version import __version__
 
 # --- models as `model_list` and `status` show them ---
@@ -126,6 +128,28 @@ def reload(context: Context) -> Work:
 def leave(context: Context) -> Answer:
     """Stop the daemon. Return the number of peers that are notified."""
     return Answer({"peers": context.daemon.leave()})
+
+
+NAME_CHARS = 200  # of the name of a listener, and of its hint
+MESSAGE_CHARS = 500
+
+
+@control_operation(writes=DAEMON)
+def report_run(
+    context: Context,
+    connection: object,
+    *,
+    name: str,
+    message: str,
+    hint: str = "",
+    running: bool = False,
+) -> Answer:
+    """Log a run of a listener's command that has failed, or is still `running` after a long time.
+    It is a problem while this connection lasts."""
+    name, hint = (one_line(text)[:NAME_CHARS] for text in (name, hint))
+    message = f"{name}: {one_line(message)[:MESSAGE_CHARS]}"
+    context.daemon.report_run(connection, Problem("rule", message, hint, about=name), running)
+    return Answer({})
 
 
 @control_operation(writes=NOTHING)

@@ -59,6 +59,7 @@ from scuttled.daemon.control.watch import (
     text_of,
 )
 from scuttled.errors import DataError, Refused, UsageError
+from scuttled.util.units import a_model
 
 MODEL_BYTES_MAX = 768 << 10  # of a model that is read as one value
 KEY_JSON_BYTES = 8  # the minimum size of a key or an event in that value
@@ -542,7 +543,7 @@ def _keyed_model(node: Node, name: str) -> Slots:
     """Return the model. Raises Refused if its type has no keys."""
     model = node.model(name)
     if not isinstance(model, Slots):
-        raise Refused(f"model '{name}' is a {model.data_type}, which has no keys")
+        raise Refused(f"model '{name}' is {a_model(model.data_type)}, which has no keys")
     return model
 
 

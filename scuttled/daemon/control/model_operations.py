@@ -48,6 +48,7 @@ from scuttled.daemon.control.operation import (
     text,
 )
 from scuttled.errors import DataError, Refused, TooManySources, UsageError
+from scuttled.util.units import a_model, counted
 
 # An option of a model: 0 means never, and None leaves it as it is.
 OptionMs = Annotated[int | None, between(0, TTL_MS_MAX)]
@@ -68,7 +69,7 @@ def check_options(data_type: str, ttl_ms: int | None, keep_ms: int | None) -> di
     for option, ms in (("ttl_ms", ttl_ms), ("keep_ms", keep_ms)):
         if ms is not None:
             if option not in allowed:
-                raise UsageError(f"a {data_type} has no {option.removesuffix('_ms')}")
+                raise UsageError(f"{a_model(data_type)} has no {option.removesuffix('_ms')}")
             options[option] = ms
     return options
 
@@ -130,7 +131,7 @@ def model_drop(context: Context, *, model: str) -> Answer:
         raise Refused(f"model '{model}' was dropped before")
     target = node.model_to_write(model, existing.data_type, frees=True)
     if not isinstance(target, Slots):
-        raise Refused(f"model '{model}' is a {target.data_type}, which can't be dropped")
+        raise Refused(f"model '{model}' is {a_model(target.data_type)}, which can't be dropped")
     count = target.drop(context.now.wall_ms)
     node.accepted(target)
     return Answer({"count": count}, (target, target.log.end))
@@ -339,10 +340,10 @@ def merge(
         received = probe.receive([(u.source, [u.record]) for u in updates], stamp(max_timestamp))
     except Exception as error:  # code of custom types may raise anything
         raise DataError(
-            f"invalid update for a {type}: {error.__class__.__name__}: {error}"
+            f"invalid update for {a_model(type)}: {error.__class__.__name__}: {error}"
         ) from error
     if received.refused:
-        raise DataError(f"{received.refused} updates are stamped in the future")
+        raise DataError(f"{counted(received.refused, 'update')} stamped in the future")
 
     if isinstance(probe, Slots):
         # Write the changes again as new updates, unless existing keys have to be kept.

@@ -27,6 +27,7 @@ from scuttled.api.protocol import WAIT_MS_MAX, Times
 from scuttled.api.rows import StreamRow
 from scuttled.api.status import DaemonFacts, PeerRow, ReloadRow
 from scuttled.core.node.node import Node
+from scuttled.core.notices import Problem
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import Instant
 from scuttled.errors import StorageError, UsageError
@@ -59,6 +60,8 @@ class DaemonInterface(NamedTuple):
     log_level: Callable[[], str]
     set_log_level: Callable[[str], None]  # until the next reload
     local_host: Callable[[str], str] = str  # see `service_host.local_host`
+    # See `RuleRunner.report_run`.
+    report_run: Callable[[object, Problem | None, bool], None] = lambda *_: None
     service: Service | None = None  # the unit of systemd that runs the daemon
 
     @property

@@ -163,13 +163,14 @@ class Requests:
             bulk.check_count(number("held", fields.get("held", sent)))
             bulk.add(operation, arguments, self.node, now)
             return bulk.steps(context, arguments["mode"], dry_run=arguments["dry_run"])
-        if operation.name in ("register", "deregister"):  # the connection owns the instance
+        if operation.name in ("register", "deregister", "report_run"):  # owned by the connection
             return operation.run(context, self, **arguments)
         return operation.run(context, **arguments)
 
     def close(self, now: Instant) -> None:
         """End what lasts as long as the connection."""
         self.node.registrations.remove(self, now)
+        self.daemon.report_run(self, None, False)
 
     def note_failure(self, request: Request) -> None:
         """Note that a request has failed. A bulk that it belongs to is then not written."""

@@ -29,6 +29,7 @@ from scuttled.system.transport.stream_io import StreamWriter, send_next
 from scuttled.system.transport.streams import dial, keep_alive, open_listeners, remote_name
 from scuttled.system.wakeup import Wakeup
 from scuttled.util.backoff import Backoff
+from scuttled.util.units import counted
 
 logger = logging.getLogger("scuttled.npm.server")
 
@@ -275,7 +276,9 @@ class NpmServer:
             conversation.end()
             self.peers.remove(peer, reason, read_clocks(), by_error=by_error)
             name = f"{conversation.peer} ({peer.address})" if conversation.peer else peer.address
-            counts = f"{conversation.updates_in} updates in, {conversation.updates_out} out"
+            counts = (
+                f"{counted(conversation.updates_in, 'update')} in, {conversation.updates_out} out"
+            )
             message = "; ".join(filter(None, [counts, peer.problems]))
             extra = None if conversation.peer else FROM_STRANGERS
             logger.info("npm peer %s ended: %s; %s", name, peer.reason, message, extra=extra)

@@ -37,6 +37,7 @@ from scuttled.errors import DataError, RemoteProtocolError, UsageError
 from scuttled.util.json_depth import DEPTH_MAX, nesting
 from scuttled.util.printable import has_control
 from scuttled.util.strict_json import read_json
+from scuttled.util.units import a_model
 
 
 class Untranslatable(DataError):
@@ -296,7 +297,7 @@ def dialect(model: Slots) -> Dialect:
     """Return the dialect of a model. Raises UsageError if npm has no equivalent of its type."""
     if model.data_type not in DIALECTS:
         raise UsageError(
-            f"model '{model.name}' is a {model.data_type}; npm knows {', '.join(DIALECTS)}"
+            f"model '{model.name}' is {a_model(model.data_type)}; npm knows {', '.join(DIALECTS)}"
         )
     return DIALECTS[model.data_type]
 

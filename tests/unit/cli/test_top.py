@@ -43,7 +43,9 @@ def test_rows_with_problems_come_first_in_any_order():
         {"code": "skew", "about": "e", "words": "its clock", "hint": "NTP"},
         {"code": "disk", "about": "", "words": "the disk", "hint": ""},
     ]
-    shown = Members(SimpleNamespace(status={"links": links, "diagnoses": problems}))
+    shown = Members(
+        SimpleNamespace(with_options=str, status={"links": links, "diagnoses": problems})
+    )
     shown.members = [
         member("a", "self"),
         member("b", "up", address=""),  # the link is gone since
@@ -71,7 +73,7 @@ def test_rows_with_problems_come_first_in_any_order():
 
 def test_npm_peers_of_one_name_are_shown_without_ids():
     links = [{**peer("npm", "npm", address=f"db{n}:1"), "node": ""} for n in (1, 2)]
-    shown = Members(SimpleNamespace(status={"links": links}))
+    shown = Members(SimpleNamespace(with_options=str, status={"links": links}))
     shown.update()
     assert [row.cells[0] for row in shown.rows] == ["npm", "npm"]
 
@@ -132,13 +134,20 @@ def test_a_sparkline_is_scaled_to_its_largest_value():
 
 def test_the_last_line_says_that_there_are_more_problems():
     problems = [{"words": f"peer {name} is down", "hint": "look"} for name in "abc"]
-    status = {"diagnoses": problems, "problems": []}
-    lines = [f"peer {name} is down  hint: look" for name in "abc"]
-    assert problem_lines(status, 80, 3) == (lines, problems)
-    (_, last), whole = problem_lines(status, 80, 2)
+    status = {"diagnoses": problems, "problems": [], "headline": "peer a is down"}
+    feed = SimpleNamespace(with_options=str, status=status)
+    lines = ["peer a is down", "hint: look", *(f"peer {name} is down  hint: look" for name in "bc")]
+    assert problem_lines(feed, 80, 10, 4) == (lines, problems)
+    (*_, last), whole = problem_lines(feed, 80, 10, 3)
     assert last == "peer b is down  hint: look…  (i: all)"
     assert whole == problems[:1]
-    assert all(len(line) <= 20 for line in problem_lines(status, 20, 2)[0])
+    assert all(len(line) <= 20 for line in problem_lines(feed, 20, 10, 2)[0])
+
+
+def test_a_long_headline_continues_below_the_clock():
+    status = {"problems": [], "headline": "disk failure: no space is left on the device"}
+    lines, _ = problem_lines(SimpleNamespace(status=status), 32, 10, 4)
+    assert lines == ["disk failure: no space", "    is left on the device"]
 
 
 def test_details_break_between_words():
@@ -151,14 +160,14 @@ def test_details_break_between_words():
 
 def test_a_peer_with_enough_links_is_shown_like_any_other_member():
     link = member("seed", "full", reason="seed has enough links", seen_ms=1)
-    shown = Members(SimpleNamespace(status={"links": [link]}))
+    shown = Members(SimpleNamespace(with_options=str, status={"links": [link]}))
     shown.members = [member("seed", "seen")]
     shown.update()
     assert [(row.cells[4], row.notes) for row in shown.rows] == [("now", ())]
 
 
 def test_members_are_sorted_naturally():
-    shown = Members(SimpleNamespace(status={"links": []}))
+    shown = Members(SimpleNamespace(with_options=str, status={"links": []}))
     shown.members = [member(name, "seen") for name in ("n10", "N3", "n2")]
     shown.update()
     assert [row.cells[0] for row in shown.rows] == ["n2", "N3", "n10"]

@@ -8,7 +8,6 @@ import pytest
 import trio
 from support.waiting import comes_true
 
-from scuttled.cli.output import json_line
 from scuttled.config.settings import Config, OnRule, RenderRule
 from scuttled.daemon.rule_runner import PAUSE_MAX_S, RuleRunner, _cursor_name
 from scuttled.system.environment import Environment
@@ -27,7 +26,7 @@ class Programs(Environment):
         self.begun_s = []
         self.ends = trio.Event()
 
-    async def run_scuttled(self, args, output):
+    async def run_scuttled(self, args, output, variables):
         name = next(word for word in args if word in ("render", "watch", "on"))
         self.begun_s.append(trio.current_time())
         self.running[name] = output
@@ -79,9 +78,9 @@ async def test_a_reload_restarts_only_the_rules_that_changed(programs, tmp_path)
 async def test_a_rule_that_is_configured_again_waits_for_its_old_process(programs, tmp_path):
     run = programs.run_scuttled
 
-    async def end_slowly(args, output):
+    async def end_slowly(*args):
         try:
-            return await run(args, output)
+            return await run(*args)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.sleep(5)
@@ -121,18 +120,9 @@ async def test_a_failed_file_is_a_problem_until_it_is_written(programs, tmp_path
     assert ("INFO", "render /d: written") in logged
 
 
-async def test_a_run_that_takes_long_is_a_problem_until_it_is_over(programs, tmp_path, caplog):
-    """Output of the rule's command is no problem, even if it is an error of scuttled."""
-    about = {"v": 1, "run": ["/bin/sh", "-c", "echo"]}
+async def test_an_error_in_the_output_of_a_command_is_only_logged(programs, tmp_path, caplog):
     async with running(programs, tmp_path, on=(ON,)) as rules:
-        output = programs.running["watch"]
-        output(True, '{"v":1,"code":1,"message":"no key"}')
-        output(True, '{"v":1,"run":["other"],"result":"long","message":"slow"}')
-        assert rules.problems() == []
-        output(True, json.dumps({**about, "result": "long", "message": "slow", "hint": "allow it"}))
-        [problem] = rules.problems()
-        assert (problem.message, problem.hint) == ("on svc/: slow", "allow it")
-        output(True, json.dumps({**about, "result": "over"}))
+        programs.running["watch"](True, '{"v":1,"code":1,"message":"no key"}')
         assert rules.problems() == []
     assert caplog.messages[0] == "on svc/: no key (hint: scuttled logs)"
 
@@ -145,17 +135,6 @@ async def test_the_cursor_file_of_a_removed_rule_is_deleted(programs, tmp_path, 
     place.touch()
     async with running(programs, tmp_path, **left):
         assert not place.exists()
-
-
-async def test_a_failed_run_is_a_problem_even_if_its_last_line_has_no_end(programs, tmp_path):
-    about = {"run": ["/bin/sh", "-c", "echo"]}
-    async with running(programs, tmp_path, on=(ON,)) as rules:
-        output = programs.running["watch"]
-        output(True, "half a line" + json_line({**about, "result": "failed", "message": "exit 1"}))
-        [problem] = rules.problems()
-        assert (problem.message, problem.hint) == ("on svc/: exit 1", "scuttled logs")
-        output(True, json_line({**about, "result": "over"}))
-        assert rules.problems() == []
 
 
 async def test_the_files_beside_a_cursor_stay_as_long_as_their_rule(programs, tmp_path):

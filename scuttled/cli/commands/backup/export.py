@@ -26,7 +26,7 @@ from scuttled.cli.progress import Progress
 from scuttled.client.client import Client
 from scuttled.errors import DataError, Refused, UsageError
 from scuttled.util.strict_json import dump_json
-from scuttled.util.units import counted, format_bytes
+from scuttled.util.units import a_model, counted, format_bytes
 
 
 @command("export")
@@ -64,7 +64,7 @@ def export(
         # An export of one map names it in the header, and has no line for it.
         is_one_map = not all_models and models[0]["type"] == DATA_TYPE
         if prefix and not (all_models or is_one_map):
-            message = f"model '{settings.model}' is a {models[0]['type']}"
+            message = f"model '{settings.model}' is {a_model(models[0]['type'])}"
             raise Refused(f"--prefix requires a map, but {message}")
         ttl_ms = models[0]["ttl_ms"] if is_one_map and not prefix else 0
         header = {
@@ -90,7 +90,7 @@ def export(
                     out.writelines(lines)
     lost = [f"{what} of {counted(count)}" for what, count in lines.lost.items()]
     if tsv and not is_one_map:
-        lost = [f"the content of a {models[0]['type']}"]
+        lost = [f"the content of {a_model(models[0]['type'])}"]
     if lost:
         settings.say(
             f"scuttled: --tsv leaves out {' and '.join(lost)} (export without it to keep that)"

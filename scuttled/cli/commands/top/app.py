@@ -1,7 +1,8 @@
 """The screen of `scuttled top`: a header, a list, a second list on a tall terminal, and a footer.
 
-    web1 (2cc0909d272e8821)  degraded, 1 of 2 peers up                    10:02:11
-    peer db1 down: connection refused  hint: scuttled doctor
+    2 of 3 machines up; db1 silent for 20s (connection refused)           10:02:11
+    hint: start it again or, if it is gone for good: scuttled forget db1
+    web1 (2cc0909d272e8821)  degraded, 1 problem
     members 3  keys 1,204  up 3h 12m
     in 0.0/s ▁▁▁▁▁▁▁▁▁  out 12.1/s ▁▂▅▇▇▇▇▇▇  writers 12.0/s ▁▂▅▇▇▇▇▇▇
     1 members  2 models  3 keys  4 changes  5 logs  6 flow  7 services
@@ -37,9 +38,16 @@ from textual.widget import Widget
 from textual.widgets import Input
 from textual.worker import Worker
 
-from scuttled.api.status import ProblemRow, StatusFields
+from scuttled.api.status import ProblemRow
 from scuttled.cli import output
-from scuttled.cli.commands.running_daemon import detail_rows, diagnoses, facts_line, headlines
+from scuttled.cli.commands.running_daemon import (
+    detail_rows,
+    diagnoses,
+    facts_line,
+    headline,
+    node_line,
+    problem_rows,
+)
 from scuttled.cli.commands.top.lists import (
     Changes,
     Facts,
@@ -64,9 +72,8 @@ _REDRAW_S_MAX = 1.0  # longest time between them, since the screen has a clock
 _TALL = 32  # from this number of lines on, there is a second list, and room for more problems
 _WIDE = 110  # from this number of columns on, all columns of a list are shown
 _ROWS_AROUND = 100  # rows above and below the screen that also count for the column widths
-_PROBLEMS_MAX = 3  # most lines about problems in the header
-_PROBLEMS_MAX_TALL = 8
-_CLOCK_WIDTH = len("  10:02:11")  # at the end of the first line
+_PROBLEMS_MAX = 4  # most lines of the headline and the problems
+_PROBLEMS_MAX_TALL = 9
 _TEXT_WIDTH_MIN = 20  # text is never wrapped narrower; a narrower terminal cuts it
 
 PLAIN = Style()
@@ -74,11 +81,12 @@ BOLD = Style(bold=True)
 DIM = Style(dim=True)
 RED = Style(color="red")
 GREEN = Style(color="green")
+YELLOW = Style(color="yellow")
 SELECTED = Style(reverse=True)
 UNFOCUSED = Style(bold=True, underline=True)  # the title of the list that does not have the focus
 _URGENCY_STYLES = {
     Urgency.ERROR: RED,
-    Urgency.WARNING: Style(color="yellow"),
+    Urgency.WARNING: YELLOW,
     Urgency.OK: PLAIN,
     Urgency.INACTIVE: DIM,
 }
@@ -221,27 +229,22 @@ def rate_line(rates: Mapping[str, Sequence[float]], width: int) -> str:
     )
 
 
-def _fits_first_line(text: str, width: int) -> bool:
-    return output.display_width(text) <= width - _CLOCK_WIDTH
-
-
 def problem_lines(
-    status: StatusFields, width: int, limit: int
+    feed: Feed, width: int, clock_width: int, limit: int
 ) -> tuple[list[str], list[ProblemRow]]:
-    """Return the problems with their hints in at most `limit` lines, and those that are whole.
-
-    A cut is marked. Of a problem that the first line of the screen shows, only the hint is added.
+    """Return the headline and the problems with their hints in at most `limit` lines, and the
+    problems that are whole. The first line leaves room for the clock. A cut is marked.
     """
-    summary = status.get("summary", "")
-    is_above = _fits_first_line(summary, width)
     wrapper = TextWrapper(
         max(width, _TEXT_WIDTH_MIN), subsequent_indent="    ", break_on_hyphens=False
     )
-    lines: list[str] = []
+    wrapper.initial_indent = " " * clock_width
+    lines = wrapper.wrap(one_line(headline(feed.status))) or [""]
+    lines[0], wrapper.initial_indent = lines[0][clock_width:], ""
     ends = []
-    for problem in sorted(diagnoses(status), key=lambda problem: problem["words"] != summary):
-        words = "" if is_above and problem["words"] == summary else problem["words"]
-        hint = f"hint: {problem['hint']}" if problem["hint"] else ""
+    for number, problem in enumerate(diagnoses(feed.status)):
+        words = problem["words"] if number else ""  # the first one is in the headline
+        hint = f"hint: {feed.with_options(problem['hint'])}" if problem["hint"] else ""
         lines += wrapper.wrap(one_line("  ".join(filter(None, (words, hint)))))
         ends.append((len(lines), problem))
     if len(lines) <= limit:
@@ -372,25 +375,25 @@ class TopApp(App[int]):
     def _header(self, width: int, *, is_tall: bool) -> list[Strip]:
         """Return the state of the node with its problems, how much it holds, and its rates."""
         status, outage = self._feed.status, self._feed.outage
-        first, *more = headlines(status) if status else ["waiting for the daemon"]
-        style = BOLD + (DIM if outage or not status else GREEN if status["healthy"] else RED)
         # The time shows that the screen is alive.
         now = clock_time(int(time.time() * 1000)).partition(".")[0]
         right = f"  PAUSED  {now}" if self._is_paused else f"  {now}"
-        if first in status.get("problems", ()) and not _fits_first_line(first, width):
-            # The whole summary follows, as one of the problems.
-            first = f"{status['members_up']:,} of {status['members']:,} machines up"
-        left = output.pad(one_line(first), max(width - len(right), 0))
-        lines = [Strip([Segment(left, style), Segment(right)])]
-        lines += [line(one_line(message), width, style) for message in more]
         if outage:
-            lines.append(line(one_line(outage), width, RED))
+            texts, color = [f"the daemon gives {one_line(outage)}"], RED
+            self._members.in_header = []
         elif status:
             limit = _PROBLEMS_MAX_TALL if is_tall else _PROBLEMS_MAX
-            texts, self._members.in_header = problem_lines(status, width, limit)
-            lines += [line(text, width, RED) for text in texts]
+            texts, self._members.in_header = problem_lines(self._feed, width, len(right), limit)
+            is_behind = not status.get("caught_up", True)
+            color = RED if status["problems"] else YELLOW if is_behind else GREEN
+        else:
+            texts, color = ["waiting for the daemon"], DIM
+        left = output.pad(texts[0], max(width - len(right), 0))
+        lines = [Strip([Segment(left, BOLD + color), Segment(right)])]
+        lines += [line(text, width, color) for text in texts[1:]]
         if status:
             style = DIM if outage else PLAIN
+            lines.append(line(one_line(node_line(status)), width, BOLD + style))
             lines.append(line(facts_line(status), width, style))
             lines.append(line(rate_line(self._feed.rates, width), width, style))
         return lines
@@ -512,9 +515,10 @@ class TopApp(App[int]):
 
     def action_status(self) -> None:
         if self._feed.status:
-            first, *more = headlines(self._feed.status)
-            facts = [*(("", message) for message in more), *detail_rows(self._feed.status)]
-            self.push_screen(Details(first, facts))
+            status = self._feed.status
+            problems = problem_rows(status, self._feed.with_options)
+            facts = [("", headline(status)), *problems, *detail_rows(status)]
+            self.push_screen(Details(node_line(status), facts))
 
     def action_search(self) -> None:
         field = self.query_one(Input)

@@ -11,7 +11,7 @@ import asyncio
 import json
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from enum import IntEnum
 from math import inf
@@ -41,8 +41,15 @@ _SILENT_S = 2.0  # an answer that is later than this is reported as missing
 class Feed:
     """The connection to the daemon, and its status, which the header and several lists show."""
 
-    def __init__(self, path: str, timeout_s: float | None, interval_s: float) -> None:
-        """Connect to the daemon at `path` when needed."""
+    def __init__(
+        self,
+        path: str,
+        timeout_s: float | None,
+        interval_s: float,
+        with_options: Callable[[str], str] = str,
+    ) -> None:
+        """Connect to the daemon at `path` when needed. `with_options` is that of `Settings`."""
+        self.with_options = with_options
         self.interval_s = interval_s
         self.status = cast(StatusFields, {})  # empty until the first answer
         # Updates per second: from peers, to peers, and wanted by programs on this node.
@@ -276,12 +283,14 @@ class Members(TopList):
             is_late = (member["lag_ms"] or 0) >= _LATE_MS
             default = Urgency.WARNING if is_mute or is_late else Urgency.OK
             urgency = _PEER_URGENCY.get(state, default)
-            notes = cluster.labelled_notes(member["reason"], member.get("hint"))
+            reason, hint = member["reason"], member.get("hint") or ""
             labels = (name, member["address"], configured)
             problem = next((problems[label] for label in labels if label in problems), None)
             if problem is not None and urgency != Urgency.INACTIVE:
                 urgency = Urgency.ERROR
-                notes = notes or cluster.labelled_notes(problem["words"], problem["hint"])
+                if not (reason or hint):
+                    reason, hint = problem["words"], problem["hint"]
+            notes = cluster.labelled_notes(reason, self.feed.with_options(hint))
             is_ambiguous = name_counts[name] > 1
             yield TopRow(
                 name=node or f"{name} {member['address']}",

@@ -11,7 +11,7 @@ from typing import Final, NoReturn, cast
 from scuttled.api.json_form import rfc3339
 from scuttled.api.status import StatusFields
 from scuttled.cli import output
-from scuttled.cli.commands.running_daemon import facts_line, headlines
+from scuttled.cli.commands.running_daemon import facts_line, headline, node_line
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import POSITIVE, command, option, seconds
 from scuttled.cli.following import DeferredSignals, Outage
@@ -33,13 +33,14 @@ def top(
     """Show node and cluster live: members, models, keys, changes.
 
     Shows one list at a time, and two on a tall terminal: members (red ones first, with the reason
-    why one is not up), models, keys by folder, changes as they arrive, the daemon's log, flow
+    if this node dials them), models, keys by folder, changes as they arrive, the daemon's log, flow
     control, and services. Press ? for help. Only what is on the screen is requested from the
     daemon. If it restarts, `top` waits for it. Requires the extra `tui`.
 
-    In a pipe, with -n or -j, or if TERM is dumb, it prints one line per interval: TIME NAME NODE
-    HEALTHY PEERS_UP PEERS_CONFIGURED MEMBERS KEYS RATE_IN RATE_OUT LAG PROBLEMS. Rates are updates
-    per second. LAG is the number of updates that the peer furthest behind has not acknowledged.
+    In a pipe, with -n or -j, or if TERM is dumb, it prints one line per interval. In a pipe: lines
+    of TIME NAME NODE HEALTHY PEERS_UP PEERS_CONFIGURED MEMBERS KEYS RATE_IN RATE_OUT LAG PROBLEMS
+    MEMBERS_UP MEMBERS_SILENT SUMMARY CAUGHT_UP. Rates are updates per second. LAG is the number of
+    updates that the peer furthest behind has not acknowledged.
 
     Examples:
         scuttled top
@@ -89,7 +90,7 @@ def _show_screen(settings: Settings, interval_s: float) -> NoReturn:
     if not settings.colored:
         os.environ["NO_COLOR"] = "1"  # textual reads this variable
     timeout_s = TIMEOUT_S if settings.timeout_s is None else settings.timeout_s
-    app = TopApp(Feed(path, timeout_s, interval_s), settings.model)
+    app = TopApp(Feed(path, timeout_s, interval_s, settings.with_options), settings.model)
     Thread(target=_exit_on_hangup, args=(sys.stdin.fileno(),), daemon=True).start()
     code = app.run(mouse=False)
     if app.failure is not None:
@@ -116,8 +117,8 @@ def _format_line(settings: Settings, status: StatusFields) -> str:
     lag = max((link["lag"] or 0 for link in status["links"]), default=0)
     if settings.form == "table":
         rates = f"in {status['rate_in']:,.1f}/s  out {status['rate_out']:,.1f}/s  lag {lag:,}"
-        headings = headlines(status)
-        problems = "; ".join(message for message in status["problems"] if message not in headings)
+        headings = headline(status), node_line(status)
+        problems = "; ".join(status["problems"][1:])  # the first one is in the headline
         parts = [clock_time(now_ms), "  ".join(headings), f" {facts_line(status)}", f" {rates}"]
         return one_line(" ".join([*parts, f" {problems}"] if problems else parts)) + "\n"
     # The values are also the columns of a plain line, so new fields are added at the end.

@@ -24,10 +24,13 @@ from scuttled.cli import output
 from scuttled.cli.context import Settings
 from scuttled.cli.following import SLOW_COMMAND_S, DeferredSignals
 from scuttled.cli.scripts import line_ends_note
-from scuttled.errors import TimedOut, UsageError
+from scuttled.client.client import TIMEOUT_S, Client
+from scuttled.errors import ScuttledError, TimedOut, UsageError
 from scuttled.system.children import POLL_S, Orphan, describe_self
 from scuttled.system.whole_file import sync_folder
+from scuttled.util.printable import one_line
 from scuttled.util.units import format_duration
+from scuttled.util.variables import RULE_VARIABLE
 
 ATTEMPTS_MAX = 3  # runs for one change, if each is interrupted
 COMMAND_TIMEOUT_S = 86400.0  # default of --command-timeout
@@ -36,9 +39,15 @@ _RECORD_BYTES_MAX = 4096
 
 
 class Handler:
-    """The command in `settings.argv`. `limit_s` is the time limit that the user has set, if any."""
+    """The command in `settings.argv`."""
 
-    def __init__(self, settings: Settings, signals: DeferredSignals, limit_s: float | None) -> None:
+    def __init__(
+        self, settings: Settings, signals: DeferredSignals, name: str, limit_s: float | None
+    ) -> None:
+        """`name` is the listener's in `status`. `limit_s` is the user's time limit, if any."""
+        self._rule = os.environ.pop(RULE_VARIABLE, "")  # the command must not inherit it
+        self._name = self._rule or f"{name:.100} (pid {os.getpid()})"
+        self._reported: Client | None = None  # the daemon shows a problem until this is closed
         self._settings = settings
         self._signals = signals
         self._limit_s = limit_s
@@ -56,15 +65,15 @@ class Handler:
 
         Raises TimedOut at `until`, in seconds of the monotonic clock.
         """
-        if path is None:
-            yield
-            return
         try:
-            self._wait(lambda: self._try_lock(path), "another process with this cursor file", until)
-            self._read_record(until)
+            if path is not None:
+                other = "another process with this cursor file"
+                self._wait(lambda: self._try_lock(path), other, until)
+                self._read_record(until)
             yield
         finally:
-            if self._file is not None:
+            self._end_report()
+            if path is not None and self._file is not None:
                 if not self._attempts:
                     with suppress(OSError):
                         os.unlink(path)
@@ -209,8 +218,10 @@ class Handler:
         self._settings.say(f"scuttled: {message}; an interrupted run will not be noticed")
 
     def _report(self, result: str, message: str, hint: str = "") -> None:
-        """Report a problem. With -j it is a line of JSON, which a daemon reads for its rules."""
+        """Report a problem to the daemon, and on stderr. With -j that is a line of JSON."""
         self._has_problem = True
+        if self._tell_daemon(message, hint, running=result == "long") and self._rule:
+            return  # the daemon logs our stderr, too
         if self._settings.json:
             self._show(result=result, message=message, hint=hint)
         elif hint:
@@ -219,9 +230,32 @@ class Handler:
             self._settings.say(f"scuttled: {message}")
 
     def _report_over(self) -> None:
-        if self._has_problem and self._settings.json:
+        self._end_report()
+        if self._has_problem and self._settings.json and not self._rule:
             self._show(result="over")
         self._has_problem = False
+
+    def _tell_daemon(self, message: str, hint: str, *, running: bool) -> bool:
+        """Return False if the daemon is away, of an older release, or lets this user only read."""
+        own_output = "see the output of that process; its next good run, or its end, clears this"
+        hint = hint or ("scuttled logs" if self._rule else own_output)
+        name, message = one_line(self._name), one_line(message)
+        try:
+            if self._reported is None:
+                timeout_s = self._settings.timeout_s or TIMEOUT_S
+                self._reported = Client.connect(self._settings.paths(), timeout_s)
+            self._reported.request(
+                "report_run", name=name, message=message, hint=hint, running=running
+            )
+        except ScuttledError:
+            self._end_report()
+            return False
+        return True
+
+    def _end_report(self) -> None:
+        if self._reported is not None:
+            self._reported.close()
+            self._reported = None
 
     def _show(self, **fields: str) -> None:
         output.show(output.json_line({"run": self._settings.argv, **fields}).rstrip("\n"))

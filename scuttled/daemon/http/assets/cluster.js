@@ -141,6 +141,7 @@ function table(rows, models) {
     setText(cell, escaped(text));
   });
   [...head.firstElementChild.children].forEach((cell, index) => {
+    setAttrs(cell, { title: isModel(index) ? "A model: how many of its updates the node lacks" : "" });
     setClass(cell, isModel(index) ? "number" : index === heads.length - 1 ? "wide" : "");
   });
 
@@ -163,7 +164,7 @@ function table(rows, models) {
     const cells = [
       { text: labelOf(row) },
       { text: row.state, className: healthOf(row) },
-      ...lags.map((lag) => ({ text: lag ? (lag === "?" ? "?" : `−${count(lag)}`) : "✓", className: `number ${lag ? "late" : "good"}` })),
+      ...lags.map((lag) => ({ text: lag ? (lag === "?" ? "?" : `−${count(lag)}`) : "✓", className: `number ${lag ? "late" : healthOf(row) === "bad" ? "off" : "good"}` })),
       { text: row.state === "self" ? "" : row.seen_ms ? age(now - row.seen_ms) : row.state === "seen" ? "" : "never" },
       { text: escaped(row.address || ""), className: "wide" },
     ];

@@ -57,24 +57,26 @@ function showDaemon() {
   document.body.classList.toggle("stale", isAway);
   const problems = isAway
     ? [{ words: `the daemon has not answered for ${age(away)}; this is its last known state`, hint: "scuttled doctor" }]
-    : [...(status?.diagnoses ?? [])].sort((a, b) => (b.code === "silent") - (a.code === "silent"));
-  syncChildren(byId("problems"), problems, () => problemLine(), (line, problem) => {
-    setText(line.children[0], problem.words === status?.summary && !isAway ? "" : escaped(problem.words)); // it is the headline
+    : (status?.diagnoses ?? []);
+  const below = problems.filter((problem, index) => index || problem.hint);
+  syncChildren(byId("problems"), below, () => problemLine(), (line, problem) => {
+    setText(line.children[0], problem === problems[0] ? "" : escaped(problem.words)); // it is the headline
     setText(line.children[1], problem.hint ? " hint: " : "");
     setText(line.children[2], escaped(problem.hint));
   });
-  if (!status) return;
-  const behind = status.caught_up ? "" : `; not caught up: ${status.catch_up.missing}`;
-  const health = isAway ? "away" : escaped(status.summary + behind);
-  setText(byId("health"), health);
+  if (!status && !isAway) return;
+  const behind = !status?.caught_up;
+  // A page that stays open may meet an older daemon, which has no headline.
+  setText(byId("health"), escaped((!isAway && status.headline) || problems[0]?.words || status.summary));
   setClass(byId("health"), problems.length ? "bad" : behind ? "late" : "good");
+  if (!status) return;
   setText(byId("name"), escaped(status.name));
   const verdict = problems.length ? (isAway ? "away" : plural(problems.length, "problem")) : behind ? "not caught up" : "healthy";
   document.title = `${escaped(status.name)}: ${verdict}`;
   const facts = [
     status.cluster === "default" ? "" : `cluster ${escaped(status.cluster)}`,
     `up ${age(status.uptime_s * 1000)}`,
-    `${count(status.keys)} keys`,
+    `${plural(status.keys, "key")} in ${plural(status.models.length, "model")}`,
     size(status.bytes),
     `${count(Math.round(status.rate_in))}/s in, ${count(Math.round(status.rate_out))}/s out`,
     `scuttled ${status.version}`,
