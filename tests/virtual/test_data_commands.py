@@ -40,7 +40,9 @@ def test_an_argument_of_call_that_is_too_deep_is_not_taken_for_text(daemon):
 
 def test_a_value_needs_two_dashes_before_it_only_if_it_is_an_option(daemon):
     for value in ("-5", "--foo", "-5v", "-jx", "--json=1", "", "a b", "*", "-ly"):
-        assert daemon.run("set", "k", value) == (0, "", "")
+        code, out, said = daemon.run("set", "k", value)
+        assert (code, out) == (0, "")
+        assert bool(said) == (value in ("--foo", "-jx", "--json=1", "-ly")), "a warning"
         assert held(daemon, "k") == ("text", value.encode())
     for value in ("--json", "-m", "--file", "--"):
         daemon.cli("set", "k", "--", value)

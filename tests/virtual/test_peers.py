@@ -139,7 +139,7 @@ def test_answers_have_the_declared_fields_and_no_others(fleet):
     a, b = _far_apart(fleet)
     a.wait("--peers", "1")
     status = a.ask("status")
-    assert status.keys() == StatusFields.__annotations__.keys()
+    assert status.keys() == StatusFields.__annotations__.keys() - {"service"}  # under systemd
     assert status["links"][1].keys() == PeerRow.__annotations__.keys() - {"npm"}
     until(lambda: len(b.ask("members")["members"]) == 2)
     assert b.ask("members")["members"][1].keys() == MemberRow.__annotations__.keys()

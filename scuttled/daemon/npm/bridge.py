@@ -3,6 +3,7 @@
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import suppress
+from shlex import quote
 from typing import NamedTuple
 
 from scuttled.core.node.node import Node
@@ -203,7 +204,9 @@ class Bridge:
         model = self.node.catalog.all.get(f"{self.bucket}{name}")
         if model is None:
             target = f"{self.target}{{{name:.80}=TYPE}}"
-            command = f"scuttled model create {self.bucket}{name:.80} --type TYPE"
+            wanted = quote(f"{self.bucket}{name:.80}")  # a peer has chosen the name
+            words = f"--type TYPE -- {wanted}" if wanted[:1] in "-'" else f"{wanted} --type TYPE"
+            command = f"scuttled model create {words}"
             raise RetryLater(
                 f"the part {name!r:.80} has no type: name it as ADDR={target}, or {command}"
             )
