@@ -27,6 +27,7 @@ from threading import local
 from typing import TYPE_CHECKING, Any, Self, Unpack
 from weakref import WeakSet
 
+from scuttled.api.history import Pages, Replacement
 from scuttled.api.protocol import GREETING, Fields, Row
 from scuttled.api.rows import StreamPart
 from scuttled.api.services import Instance
@@ -411,6 +412,23 @@ class Client:
     async def items(self, pattern: str = "", *, model: str = "default") -> list[tuple[str, Any]]:
         """Return the matching keys with their values: `dict(await client.items("svc/"))`."""
         return await self._list(pattern, model, values=True)
+
+    async def history(
+        self,
+        pattern: str = "",
+        *,
+        model: str = "default",
+        since: float = 0,
+        limit: int | None = 100,
+    ) -> list[Replacement]:
+        """Return the changes that have replaced values of matching keys, newest first.
+
+        `since` is a time in seconds since the epoch. Raises Refused if the node keeps no history.
+        """
+        pages = Pages(model, pattern, limit, since_ms=int(since * 1000))
+        while fields := pages.request():
+            pages.add(await self.request("history", **fields))
+        return pages.replacements()
 
     async def _list(self, pattern: str, model: str, *, values: bool) -> list[tuple[str, Any]]:
         stream = self.stream("list", model=model, pattern=pattern, values=values)

@@ -69,6 +69,12 @@ def escaped(key: str) -> str:
     return re.sub(r"[*?\\]|/\Z", r"\\\g<0>", key)
 
 
+def below(prefix: str) -> str:
+    """Return the pattern of all keys that begin with `prefix`."""
+    pattern = re.sub(r"[*?\\]", r"\\\g<0>", prefix)
+    return pattern if prefix[-1:] in ("", "/") else f"{pattern}*"
+
+
 def unescaped(text: str) -> str:
     """Return the key that an escaped text means."""
     return re.sub(r"\\([*?\\/=-])", r"\1", text)

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from typing import Any, Self, Unpack
 
     from scuttled.api import verbs, watching
+    from scuttled.api.history import Replacement
     from scuttled.api.rows import StreamPart
     from scuttled.api.services import Instance
     from scuttled.api.watching import KeyChange, KeyWatch
@@ -304,6 +305,25 @@ class Client:
     def items(self, pattern: str = "", *, model: str = "default") -> list[tuple[str, "Any"]]:
         """Return the matching keys with their values: `dict(client.items("svc/"))`."""
         return self._list(pattern, model, values=True)
+
+    def history(
+        self,
+        pattern: str = "",
+        *,
+        model: str = "default",
+        since: float = 0,
+        limit: int | None = 100,
+    ) -> "list[Replacement]":
+        """Return the changes that have replaced values of matching keys, newest first.
+
+        `since` is a time in seconds since the epoch. Raises Refused if the node keeps no history.
+        """
+        from scuttled.api.history import Pages  # slow to import
+
+        pages = Pages(model, pattern, limit, since_ms=int(since * 1000))
+        while fields := pages.request():
+            pages.add(self.request("history", **fields))
+        return pages.replacements()
 
     def _list(self, pattern: str, model: str, *, values: bool) -> "list[tuple[str, Any]]":
         fields = {"model": model, "pattern": pattern, "values": values}

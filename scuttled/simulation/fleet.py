@@ -13,10 +13,12 @@ from math import inf
 
 import trio
 
-from scuttled.errors import TimedOut
+from scuttled.api.history import HistoryRow
+from scuttled.api.json_form import revision
+from scuttled.errors import TimedOut, UsageError
 from scuttled.simulation import ledger as checks
 from scuttled.simulation.history import Violation
-from scuttled.simulation.ledger import ADDITIONS_MAX, Ledger, Write
+from scuttled.simulation.ledger import ADDITIONS_MAX, Ledger, Replaced, Write
 from scuttled.simulation.members import (
     COUNTER,
     EVENTS,
@@ -371,6 +373,22 @@ class Fleet:
                 for fault in self.ledger.judge_status(daemon.name, await daemon.status()):
                     raise Violation(fault)
                 self.checks[checks.WAITS] += 1
+
+    async def _check_histories(self) -> None:
+        """Raise Violation if the history of a daemon with a disk contradicts the writes."""
+        began_s = self.site.true_s() - (trio.current_time() - self._began_s)
+        for daemon in self.daemons:
+            answer = await daemon.request("history", model=MAP, limit=0)
+            if daemon.memory or answer.get("error", {}).get("code") == UsageError.code:
+                continue  # an earlier release has no history
+            lines = []
+            for row in map(HistoryRow.of, (await daemon.ask("history", model=MAP))["rows"]):
+                times = (revision(rev)[1] / 1000 - began_s for rev in (row.old_rev, row.rev))
+                old, new = row.old_value.decode(), row.value and row.value.decode()
+                lines.append(Replaced(row.key, old, next(times), next(times), row.op, new or None))
+            for fault in self.ledger.judge_history(daemon.name, lines, await daemon.read()):
+                raise Violation(fault)
+            self.checks[checks.HISTORY] += 1
 
     async def _check_no_confirmation(self, daemon: DaemonMember) -> None:
         """Raise Violation if a daemon claims to be up to date without ever having had a link."""

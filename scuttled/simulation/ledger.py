@@ -17,7 +17,8 @@ afterwards. When all members are linked, `Ledger.judge` demands:
 * no watch was reset only because another member restarted or joined.
 
 `Ledger.should_link` names the daemons that have to find each other without an operator, and
-`Ledger.judge_status` limits how long one may wait.
+`Ledger.judge_status` limits how long one may wait. `Ledger.judge_history` holds the history of a
+daemon against the writes.
 
 EXCEPTIONS lists all that is allowed beyond this. The code cites them by name.
 """
@@ -73,6 +74,7 @@ CONFIRMATIONS = "a daemon that has reached no other member confirms nothing"
 WATCHES = "a restart or a newcomer resets no watch elsewhere"
 LINKS = "daemons that can reach each other link without an operator"
 WAITS = "a wait ends, or status says what it is for"
+HISTORY = "history shows only values that keys had, and all that a daemon wrote and saw replaced"
 
 T = TypeVar("T")
 
@@ -118,6 +120,17 @@ class Status(NamedTuple):
     has_caught_up: bool
     missing: str = ""  # what it lacks to catch up
     problems: Sequence[str] = ()
+
+
+class Replaced(NamedTuple):
+    """A line of `history`: a key had a value from one time to another, in true seconds."""
+
+    key: str
+    value: str
+    since_s: float
+    until_s: float
+    how: str  # set, del, drop or merge
+    next_value: str | None
 
 
 class Reset(NamedTuple):
@@ -192,6 +205,7 @@ class Ledger:
         self._private: set[Write] = set()  # deletions before a first link, and what they deleted
         self._returned: set[Write] = set()  # only npm peers had them for a while
         self._damaged: set[str] = set()  # they lost their database, and have not caught up since
+        self._had_losses: set[str] = set()  # their state was set back or damaged at some time
         self._resets: list[Reset] = []  # those since all members were last in step
         self._in_step_s = 0.0
         self._clocks: list[WrongClock] = []
@@ -292,6 +306,7 @@ class Ledger:
         self.holdings[member] = copy
         self.split()
         self._splits[-1].set_back.add(member)
+        self._had_losses.add(member)
 
     def killed(self, member: str) -> None:
         holdings, saved = self.holdings[member], self.copy(member, "running")
@@ -301,6 +316,7 @@ class Ledger:
         """Record that the database of a member is gone. It keeps its identity."""
         self.holdings[member].writes, self.holdings[member].known = {}, {}
         self._damaged.add(member)
+        self._had_losses.add(member)
 
     def lost(self, member: str) -> None:
         """Record that the state and the identity of a member are gone for good."""
@@ -664,6 +680,34 @@ class Ledger:
             yield f"{daemon} is not ready {status.uptime_s:.0f} s after its start: {status.missing}"
         elif not status.problems:
             yield f"{daemon} waits for its lost state, but reports no problem"
+
+    def judge_history(self, daemon: str, lines: Sequence[Replaced], view: View) -> Iterator[str]:
+        """Yield what is wrong with the whole history of a daemon that shows `view`."""
+        # Its record is complete unless its disk went back or was damaged, or a clock was wrong.
+        has_gaps = bool(self._clocks) or daemon in self._had_losses
+        held = self.holdings[daemon].writes
+        own = [] if has_gaps else [w for w in held if w.member == daemon and w.told_s < inf]
+        for line in lines:
+            writes = self._by_key[line.key]
+            starts = [w for w in writes if w.value == line.value and self._fits(w, line.since_s)]
+            ends = [w for w in writes if w.verb == line.how and self._fits(w, line.until_s)]
+            ends = [w for w in ends if line.next_value in (None, w.value)]
+            claim = f"the history of {daemon} has {line.key} = {line.value} from {line.since_s:.2f}"
+            claim += f" s to a {line.how} at {line.until_s:.2f} s"
+            if not starts or not (ends or line.how == "merge"):
+                yield f"{claim}, but there was no such write"
+            elif ends and not self._clocks:
+                for write in own:
+                    if all(s in write.past for s in starts) and all(write in e.past for e in ends):
+                        yield f"{claim}, but {write} came in between"
+        known = {*view.keys.values(), *(line.value for line in lines)}
+        for write in own:
+            if write.verb == "set" and write.ttl_s == inf and write.value not in known:
+                yield f"{daemon} no longer shows {write}, and its history lacks it"
+
+    def _fits(self, write: Write, at_s: float) -> bool:
+        """Return whether a write may have that time. With a wrong clock, it may have any."""
+        return bool(self._clocks) or write.asked_s - TIE_S <= at_s <= write.told_s + TIE_S
 
     def story(self) -> str:
         """Return the last things that the operator did, one in each line."""

@@ -88,6 +88,9 @@ class Site(Protocol):
     def reconnect(self, names: Sequence[str]) -> None:
         """Undo `cut_off`."""
 
+    def true_s(self) -> float:
+        """Return the time of a wall clock that is right."""
+
     def set_clock(self, name: str, error_s: float) -> None:
         """Set the wall clock of a machine so that it is ahead by `error_s`."""
 

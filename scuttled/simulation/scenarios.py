@@ -142,6 +142,7 @@ class Operator(Fleet):
                 if self.rng.random() < 0.3:
                     await self._restart(self.rng.choice([d for d in self.daemons if not d.memory]))
                 await self._check()
+                await self._check_histories()
                 self._nursery.cancel_scope.cancel()
         finally:
             for guest in self.guests:

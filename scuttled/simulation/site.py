@@ -300,6 +300,9 @@ class VirtualSite:
     def reconnect(self, names: Sequence[str]) -> None:
         self._cuts.remove(set(names))
 
+    def true_s(self) -> float:
+        return EPOCH_MS / 1000 + trio.current_time()
+
     def set_clock(self, name: str, error_s: float) -> None:
         self.clock_errors_s[name] = error_s
 

@@ -23,6 +23,7 @@ from scuttled.core.replica.update import NodeId
 from scuttled.errors import StorageError
 from scuttled.storage.directory import Directory
 from scuttled.storage.errors import DiskError, Full, Locked
+from scuttled.storage.history import History
 from scuttled.storage.storage import Damaged, Identity, Storage
 from scuttled.system.environment import Environment
 from scuttled.system.histogram import Histogram
@@ -111,6 +112,7 @@ class Flusher:
         # True after an error of the journal, until the database was written.
         self._journal_fails = False
         self._database_due = Wakeup()  # woken if the database has to be written at once
+        self.history = History(node, storage, environment, self._database_due.wake)
         self._disk_space = storage.measure_space()  # bytes that users may add
         self._journal_bytes = storage.journal.bytes  # size of the journal at that measurement
         self._backoff = Backoff(*RETRY_S)
@@ -198,8 +200,11 @@ class Flusher:
         batch = self.durability.for_database()
         if batch is not None:
             self._begin_file()  # in the same step: the files before it are in the batch
+            self.history.take(batch)
+        file = self._file
+        await self.history.save()
         try:
-            space = await self.environment.run_blocking(self._write_in_thread, batch, self._file)
+            space = await self.environment.run_blocking(self._write_in_thread, batch, file)
         except StorageError as error:
             has_journal = not self._journal_fails and self.storage.journal.bytes < JOURNAL_MAX
             if isinstance(error, Damaged):
@@ -243,6 +248,8 @@ class Flusher:
                     self._worker.has_ended(-1)
             if (batch := self.durability.for_database()) is not None:
                 self._begin_file()
+                self.history.take(batch)
+                self.history.save_now()
                 self.storage.write(batch, self._file)
                 self.durability.note_in_database(batch)
         except StorageError as error:

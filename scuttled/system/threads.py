@@ -81,6 +81,20 @@ async def wait_for_step(step: Step) -> None:
         await step()
 
 
+def awaited(function: Callable[..., Awaitable[T]], *args: object) -> Steps[T]:
+    """Call an async function as one step. Returns its result, or raises its error."""
+    result: Future[T] = Future()
+
+    async def call() -> None:
+        try:
+            result.set_result(await function(*args))
+        except Exception as error:
+            result.set_exception(error)
+
+    yield call
+    return result.result()
+
+
 async def finish(steps: Steps[T]) -> T:
     """Carry out work in steps, and return its result."""
     while True:

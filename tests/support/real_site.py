@@ -10,6 +10,7 @@ import socket
 import subprocess
 import tempfile
 from contextlib import asynccontextmanager, contextmanager, suppress
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 
@@ -70,6 +71,9 @@ class RealSite:
             CLOCK_ERROR_FILE=str(clock),
             SCUTTLED_SOCKET=str(self._sockets / name),
         )
+
+    def true_s(self):
+        return datetime.now().timestamp()
 
     def set_clock(self, name, error_s):
         new = self.directory("clock.new")

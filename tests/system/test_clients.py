@@ -28,6 +28,8 @@ def test_both_clients_read_what_the_other_one_wrote(shared):
                 assert await other.keys("v/?o*", model=model) == ["v/none"]
                 assert client.delete("v/none", "nope", model=model) == 1
                 assert await other.get("v/none", "gone", model=model) == "gone"
+                (change,) = await other.history("v/", model=model)
+                assert (change.op, change.key, change.old_value) == ("del", "v/none", None)
 
     for name, run in LOOPS.items():
         run(partial(main, name))

@@ -83,6 +83,23 @@ def test_text_in_any_charset_is_accepted_and_an_offer_of_http_2_ignored(http, mo
         assert http.ask("GET", path, **h2c).body == "é".encode()
 
 
+def test_history_lists_the_changes_of_a_key_or_a_prefix(http, model):
+    def changes(target):
+        answer = http.ask("GET", f"/history/{model}{target}")
+        assert answer.status == 200, answer.body
+        lines = map(json.loads, answer.body.splitlines())
+        return [(line["key"], line["old"]["value"], line["value"]) for line in lines]
+
+    for key, value in (("a*", "1"), ("ab", "1"), ("a*", "2"), ("ab", "3")):
+        http.put(f"/v1/{model}/{key}", value)
+    assert changes("/a*") == changes("?prefix=a*") == [("a*", "1", "2")]
+    assert changes("?prefix=a") == [("ab", "1", "3"), ("a*", "1", "2")]
+    assert changes("?limit=1") == [("ab", "1", "3")]
+    assert http.ask("GET", f"/history/{model}?limit=1001").status == 400
+    assert http.ask("DELETE", f"/history/{model}/ab").status == 405
+    assert http.ask("GET", f"/history/{model}", origin="http://other.example").status == 403
+
+
 def test_a_target_that_is_a_whole_url_overrides_the_host_header(http, address, model):
     http.put(f"/v1/{model}/a%2Fb", "v")
     assert http.ask("GET", f"http://{address}/v1/{model}/a%2Fb", host="proxy").body == b"v"

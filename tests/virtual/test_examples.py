@@ -53,7 +53,7 @@ def test_the_examples_of_every_help_work(fleet, tmp_path, monkeypatch):
 
 README = Path(__file__).parents[2] / "README.md"
 PAGES = ("backup", "commands", "data-types", "http", "library", "machines", "npm", "operations")
-PAGES += ("paper", "render", "security", "troubleshooting")
+PAGES += ("history", "paper", "render", "security", "troubleshooting")
 
 COLUMNS = 76  # of the terminal: on a page, what it shows is indented by 4
 
@@ -171,6 +171,13 @@ def _install_nginx(reader):
     daemon.env["PATH"] = f"{program.parent}:{daemon.env['PATH']}"
 
 
+def _change_flags(reader):
+    reader["web1"].set_many({"flags/x": "true", "flags/y": "on"})
+    reader.fleet.time.sleep(3601)
+    reader["db1"].cli("del", "flags/y", "--wait", "all")
+    reader["web1"].cli("set", "flags/x", "false")
+
+
 # What has happened before a command, by the page and the beginning of the command.
 BEFORE = {
     ("README", "scuttled render"): _install_nginx,
@@ -185,6 +192,7 @@ BEFORE = {
         reader["web1"].cli("-m", model, "del", "--prefix", "", "--yes")
         for model in ("default", "sessions")
     ],
+    ("history", "scuttled history flags/ "): _change_flags,
     ("machines", "scuttled members"): lambda reader: (
         [reader[name] for name in ("web1", "db1", "db2")],
         reader.fleet.time.sleep(60),
@@ -239,7 +247,7 @@ def test_the_examples_of_a_page_print_what_it_shows(fleet, tmp_path, monkeypatch
         if OTHER_PROGRAMS.fullmatch(example.command):
             continue
         for (where, command), prepare in BEFORE.items():
-            if where == name and example.command.startswith(command):
+            if where == name and f"{example.command} ".startswith(command):
                 prepare(reader)
         others.append(reader.types(example))
         fleet.time.sleep(1)  # until the other machines have it

@@ -6,6 +6,7 @@ from scuttled.api.rows import DATA_TYPES
 from scuttled.cli import output
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import argument, command, lifetime, option
+from scuttled.cli.undo_offer import undo_offer, warn_if_final
 from scuttled.util.units import counted, format_bytes, format_duration
 
 
@@ -122,6 +123,11 @@ def drop(
     if settings.request("model_info", model=name)["type"] == "counter":
         message = "a drop does not reset a counter that is in use: add its negated sum instead"
         settings.say(f"scuttled: {message}")
+    if not yes:
+        warn_if_final(settings, name)
     settings.confirm(f"drop model {name} and all its data, on all nodes", yes=yes)
+    offer = undo_offer(settings, name, [], "missing")
     count = settings.request("model_drop", model=name)["count"]
     settings.done(f"dropped model {name} with {counted(count)}", model=name, count=count)
+    if offer and count:
+        settings.say(offer)

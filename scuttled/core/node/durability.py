@@ -20,6 +20,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import chain
 
+from scuttled.core.models.map import Map
 from scuttled.core.node.lives import PastLives
 from scuttled.core.replica.checkpoint import (
     Batch,
@@ -91,6 +92,8 @@ class Durability:
         self._life_in_database = author.life
         # The earlier lives. They are saved together with a new one.
         self.lives = PastLives()
+        # True if the logs of users' maps collect the entries that leave them, for the history.
+        self._collects_replaced = False
 
     @property
     def models(self) -> Mapping[str, Scuttlebutt]:
@@ -104,7 +107,18 @@ class Durability:
         model.log.storage.stored = self.stored
         model.log.storage.relays_unsaved = self.relays_unsaved
         self._archived.pop(model.name, None)
+        self._set_collecting(model)
         self.note_change(model)
+
+    def collect_replaced(self, on: bool) -> None:
+        """Start or stop to collect `log.removed` of users' maps. The caller has to empty them."""
+        self._collects_replaced = on
+        for model in self.models.values():
+            self._set_collecting(model)
+
+    def _set_collecting(self, model: Scuttlebutt) -> None:
+        if model.data_type == Map.data_type and not model.is_system:
+            model.log.removed = (model.log.removed or []) if self._collects_replaced else None
 
     def note_change(self, model: Scuttlebutt) -> None:
         """Record that the model has something to save, and wake storage."""

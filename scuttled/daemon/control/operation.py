@@ -31,6 +31,7 @@ from scuttled.core.notices import Problem
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import Instant
 from scuttled.errors import StorageError, UsageError
+from scuttled.storage.history import History
 from scuttled.system.logs import LogRing
 from scuttled.system.systemd import Service
 from scuttled.system.threads import Step, Steps
@@ -62,6 +63,7 @@ class DaemonInterface(NamedTuple):
     local_host: Callable[[str], str] = str  # see `service_host.local_host`
     # See `RuleRunner.report_run`.
     report_run: Callable[[object, Problem | None, bool], None] = lambda *_: None
+    history: History | None = None  # None if the state is in memory only
     service: Service | None = None  # the unit of systemd that runs the daemon
 
     @property

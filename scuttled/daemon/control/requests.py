@@ -12,6 +12,7 @@ from scuttled.daemon.control import (
     access_operations,
     cluster_operations,
     daemon_operations,
+    history_operations,
     key_operations,
     model_operations,
     service_operations,
@@ -35,6 +36,7 @@ from scuttled.version import __version__
 _MODULES = (
     key_operations,
     model_operations,
+    history_operations,
     cluster_operations,
     access_operations,
     daemon_operations,

@@ -111,7 +111,7 @@ QUESTIONS = [
     ("liveness probe", "## Metrics"),
     ("dns", "## DNS"),
     ("register a service", "## Registering"),
-    ("undo", "## Undoing a mistake"),
+    ("undo a set", "## Undoing a mistake"),
     ("rollback", "## Undoing a mistake"),
     ("recover deleted keys", "## Undoing a mistake"),
     ("revoke an invitation", "## Invitations"),
@@ -130,7 +130,7 @@ def test_a_question_is_answered_by_the_section_about_it(scuttled, question, head
     assert "\nFrom: scuttled help " in shown
 
 
-@pytest.mark.parametrize("question", ["history", "sql"])
+@pytest.mark.parametrize("question", ["sql"])
 def test_a_word_that_is_only_mentioned_gets_no_page(scuttled, question):
     done = scuttled("help", question)
     assert (done.code, done.out) == (2, b"")

@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from scuttled.simulation.ledger import UNSET_S, Ledger, Status, View, Write
+from scuttled.simulation.ledger import UNSET_S, Ledger, Replaced, Status, View, Write
 
 FORGET_AFTER_S = 100
 SKEW_S = 5
@@ -534,3 +534,27 @@ def test_an_npm_peer_may_keep_only_keys_with_a_ttl(fleet, ttl_s):
     fleet.do("a", "set", "one", ttl_s=ttl_s)
     fleet.do("a", "del")
     assert fleet.accepts(None, "one") == (ttl_s < inf)
+
+
+# --- history ---
+
+
+@pytest.mark.parametrize(
+    ("lines", "fault"),
+    [
+        ([("1", 10, 20, "set", "2"), ("2", 20, 30, "del", None)], ""),
+        ([("1", 10, 20, "set", None), ("2", 20, 30, "del", None)], ""),
+        ([("9", 10, 20, "set", "2")], "no such write"),
+        ([("1", 15, 20, "set", "2")], "no such write"),
+        ([("1", 10, 25, "set", "2")], "no such write"),
+        ([("1", 10, 30, "del", None)], "came in between"),
+        ([("2", 20, 30, "del", None)], "its history lacks it"),
+    ],
+)
+def test_a_history_has_to_match_the_writes(fleet, lines, fault):
+    fleet.do("a", "set", "1")
+    fleet.do("a", "set", "2")
+    fleet.do("a", "del")
+    found = next(fleet.judge_history("a", [Replaced("k", *line) for line in lines], View({})), "")
+    assert fault in found
+    assert bool(found) == bool(fault)

@@ -1,0 +1,184 @@
+"""`scuttled history`: shows the values that this machine saw replaced, or erases them."""
+
+import json
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from scuttled.api.history import ROWS_MAX, WAIT_S, HistoryRow, Pages, history_fields, newest_first
+from scuttled.api.json_form import parse_json, revision, update_fields
+from scuttled.api.patterns import is_pattern
+from scuttled.cli import output
+from scuttled.cli.commands.render.unified_diff import unified_diff
+from scuttled.cli.context import Settings
+from scuttled.cli.declaration import POSITIVE, argument, command, option
+from scuttled.cli.formatting import clock_time, escape, printable
+from scuttled.cli.model_keys import find_similar
+from scuttled.cli.moments import TICKS_PER_MS, now_ms, parse_moment
+from scuttled.client.client import Client
+from scuttled.errors import Refused, UsageError
+from scuttled.util.units import counted
+
+LINES = 20  # on a terminal, without -n
+SHORT_BYTES = 40  # longer values of a single key are shown as a diff
+
+
+class Line(NamedTuple):
+    """A change, or all changes of one drop."""
+
+    row: HistoryRow
+    dropped: int = 0  # the number of keys if it stands for a drop
+
+
+def read_pages(client: Client, pages: Pages) -> Pages:
+    """Request rows until `pages` has enough."""
+    while fields := pages.request():
+        pages.add(client.request("history", **fields))
+    return pages
+
+
+@command("history", dashes=1)
+def history(
+    settings: Settings,
+    pattern: str = argument("[PATTERN]", default="", blank=True, complete="patterns"),
+    since: int | None = option("--since WHEN", "Show only later changes: 2h, 10:00.", parse_moment),
+    limit: int | None = option("-n N", "Show only the last N [20 on a terminal].", POSITIVE),
+    erase: bool = option("--erase", "Remove these earlier values from this machine for good."),
+    yes: bool = option("--yes", "Do not ask before erasing."),
+) -> None:
+    """Show who changed which keys, from what, and when.
+
+    PATTERN is as for ls. Each line is a change that has replaced a value, newest first, as this
+    machine saw it: set, del, drop of the model, or merge (deleted while this machine was away). New
+    keys and values with a TTL are not recorded. An unknown value is ?, and a long one of a single
+    key is shown as a diff.
+
+    In a pipe: lines of TIME_MS KEY CHANGE FROM TO NODE REV FROM_REV, separated by tabs; an empty
+    cell is "-". `undo --to` with WHEN, TIME_MS or FROM_REV brings FROM back.
+
+    Examples:
+        scuttled set flags/x on && scuttled set flags/x off && scuttled history flags/
+        scuttled history --since 2h -n 5
+        scuttled history flags/x -j
+        scuttled history flags/x --erase --yes
+    """
+    if erase:
+        if not pattern or since or limit:
+            raise UsageError("--erase takes a PATTERN ('*' for all keys), and no --since or -n")
+        _erase(settings, pattern, yes=yes)
+        return
+    is_table, is_single = settings.form == "table", not is_pattern(pattern)
+    wanted = limit or (LINES if is_table else None)
+    since_ms = ((since or 0) + 1) // TICKS_PER_MS
+    pages = Pages(settings.model, pattern, wanted and wanted + 1, since_ms=since_ms)
+    with settings.connect() as client:
+        lines = _lines(read_pages(client, pages).rows, is_single=is_single)
+        while wanted and pages.has_more and len(lines) <= wanted:  # a drop has many rows
+            pages.limit = 2 * len(pages.rows) + ROWS_MAX
+            lines = _lines(read_pages(client, pages).rows, is_single=is_single)
+        name = client.hello()["name"]
+        similar, suggestion = "", ""
+        if is_single and not lines:
+            similar, suggestion = find_similar(client, settings.model, pattern)
+    shown = lines[:wanted]
+    if is_table and is_single and any(map(_is_long, shown)):
+        _show_diffs(settings, shown)
+    elif shown:
+        _show(settings, shown)
+    output.flush()
+    if is_table:
+        more = "; -n shows more" if len(lines) > len(shown) else ""
+        seen = "as seen" if shown else "no changes seen"
+        settings.say(f"{seen} by {name} since {clock_time(pages.since_ms, now_ms())[:-4]}{more}")
+    if similar:
+        message = f"no changes of {pattern!r}, but {similar}"
+        settings.advise(message, settings.command_replacing(pattern, suggestion))
+
+
+def _erase(settings: Settings, pattern: str, *, yes: bool) -> None:
+    model = settings.model
+    settings.check_can_ask("erase earlier values", yes=yes)
+    settings.confirm(f"erase the earlier values of {escape(pattern)} for good", yes=yes)
+    count = settings.request("history_erase", model=model, pattern=pattern, wait_s=WAIT_S)["count"]
+    if not count:
+        raise Refused(f"nothing erased: no earlier values of {pattern!r} in model {model}")
+    message = (
+        f"{counted(count, 'earlier value')} erased here; other machines keep their own history"
+    )
+    settings.done(message, model=model, count=count)
+
+
+def _lines(rows: Sequence[HistoryRow], *, is_single: bool) -> list[Line]:
+    lines: list[Line] = []
+    for (op, _), run in groupby(newest_first(rows), lambda row: (row.op, row.rev)):
+        same = list(run)
+        lines += [Line(same[0], len(same))] if op == "drop" and not is_single else map(Line, same)
+    return lines
+
+
+def _when(line: Line) -> str:
+    """Return the time as one word, so that it can be pasted after --to."""
+    return clock_time(revision(line.row.rev)[1], now_ms()).replace(" ", "T")
+
+
+def _by(settings: Settings, line: Line) -> str:
+    row = line.row
+    return "-" if row.op == "merge" else settings.label(row.name, revision(row.rev)[0])
+
+
+def _show(settings: Settings, lines: Sequence[Line]) -> None:
+    def value(line: Line, kind: str | None, content: bytes | None) -> bytes | None:
+        if line.dropped or kind is None:
+            return b"?" if line.row.op == "set" else None
+        has_other_kind = line.row.kind not in (None, line.row.old_kind)
+        return (content or b"") + f" ({kind})".encode() * has_other_kind
+
+    def columns(line: Line) -> list[object]:
+        row = line.row
+        node, time_ms = revision(row.rev)
+        if line.dropped:
+            return [time_ms, None, row.op, None, None, node, row.rev, None]
+        new = "?" if row.op == "set" and row.kind is None else row.value
+        return [time_ms, row.key, row.op, row.old_value, new, node, row.rev, row.old_rev]
+
+    def fields(line: Line) -> dict[str, Any]:
+        row = line.row
+        drop = {"op": row.op, "keys": line.dropped, **update_fields(row.rev, row.name)}
+        return {"model": settings.model, **(drop if line.dropped else history_fields(row))}
+
+    cells = {
+        "WHEN": _when,
+        "KEY": lambda line: f"({counted(line.dropped)})" if line.dropped else line.row.key,
+        "CHANGE": lambda line: line.row.op,
+        "FROM": lambda line: value(line, line.row.old_kind, line.row.old_value),
+        "TO": lambda line: value(line, line.row.kind, line.row.value),
+        "BY": lambda line: _by(settings, line),
+    }
+    settings.show(lines, cells, columns, fields=fields, unknown="-")
+
+
+def _is_long(line: Line) -> bool:
+    values = (line.row.old_value, line.row.value or b"")
+    return any(len(value) > SHORT_BYTES or b"\n" in value.rstrip() for value in values)
+
+
+def _show_diffs(settings: Settings, lines: Sequence[Line]) -> None:
+    """Write each change of one key as a heading, and the lines that differ."""
+    for line in lines:
+        row = line.row
+        remark = "" if row.kind in (None, row.old_kind) else f", from {row.old_kind} to {row.kind}"
+        remark += ", to an unknown value" if row.op == "set" and row.kind is None else ""
+        heading = f"{_when(line)}  {escape(row.key)}  {row.op} by {_by(settings, line)}{remark}"
+        output.write(settings.paint(heading, "1") + "\n")
+        old, new = _as_lines(row.old_kind, row.old_value), _as_lines(row.kind, row.value or b"")
+        for text in printable(unified_diff("", old, new)).split("\n")[2:-1]:
+            output.write(settings.paint(text, {"-": "31", "+": "32"}.get(text[:1], "")) + "\n")
+
+
+def _as_lines(kind: str | None, value: bytes) -> bytes:
+    """Return a value to compare by lines. JSON is indented, since it is often one long line."""
+    if kind == "bytes":
+        return f"({len(value):,} bytes) {value[:SHORT_BYTES].hex()}\n".encode()
+    if kind == "json" and (parsed := parse_json(value)):
+        value = json.dumps(parsed[0], indent=2, ensure_ascii=False).encode("utf-8", "replace")
+    return value + b"\n" if kind and not value.endswith(b"\n") else value

@@ -1,0 +1,285 @@
+"""Records the values that a node saw replaced in its maps, for `history` and `undo`.
+
+The log of each map collects the entries that leave it. Just before the database gets a batch, they
+are paired with their successors, which are among them or in that batch, and are written to
+storage/history_file. In this order a kill loses nothing: until the database has the batch, a start
+replays the journal and finds the same replacements.
+
+Values with a TTL are not recorded, so leases cost nothing. Writers never wait for the history: if
+it can't be written, its rows are discarded, and `status` says so.
+"""
+
+import os
+import shutil
+from bisect import bisect_right
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from shlex import quote
+from typing import NamedTuple, TypeVar
+
+import trio
+
+from scuttled.api.patterns import Pattern
+from scuttled.core.node.node import Node
+from scuttled.core.notices import Problem
+from scuttled.core.replica.change import (
+    CLEAR,
+    DELETED,
+    EXPIRES,
+    KIND_AT,
+    KIND_BITS,
+    OWN,
+    slot_of,
+)
+from scuttled.core.replica.checkpoint import Batch, Updates
+from scuttled.core.replica.update import STAMP_BYTES, TICKS_PER_MS, Source, stamp, timestamp_of
+from scuttled.errors import StorageError, TimedOut
+from scuttled.storage.errors import Damaged, DiskError, disk_errors
+from scuttled.storage.history_file import (
+    FILE,
+    ROW_BYTES,
+    VERSIONS_MAX,
+    HistoryFile,
+    Page,
+    Query,
+    Row,
+    make_row,
+    row_bytes,
+)
+from scuttled.storage.storage import Storage
+from scuttled.system.environment import Environment
+
+T = TypeVar("T")
+
+FLUSH_S = 10.0  # how long a reader waits until the latest replacements are taken
+STALLED_S = 3.0  # without a round of the database for this long, pending entries are limited
+FREE_BYTES_MIN = 100_000_000  # left to users' writes; on a small volume it is a tenth
+
+Entries = list[tuple[bytes, Source]]
+
+
+def pair(removed: Entries, added: Iterable[Updates], now: bytes) -> list[Row]:
+    """Return the rows for the entries that have left a map, in their order.
+
+    `added` has the entries that came meanwhile and are still there. A value without a successor was
+    removed by a merge with a whole state, and ends at the rank `now`.
+    """
+    following: dict[bytes, tuple[bytes, Source]] = {}  # by slot, the next entry after this one
+    for _, sources, records in added:
+        following.update(
+            zip(map(slot_of, records), zip(records, sources, strict=True), strict=True)
+        )
+    slots = [slot_of(record) for record, _ in removed]
+    clears = [entry for entry, slot in zip(removed, slots, strict=True) if slot == CLEAR]
+    clears += [following[CLEAR]] if CLEAR in following else []
+    drops = sorted(record[:STAMP_BYTES] + source for record, source in clears)
+    counts: dict[bytes, int] = {}
+    rows = []
+    for entry, slot in zip(reversed(removed), reversed(slots), strict=True):
+        after, following[slot] = following.get(slot), entry
+        record, source = entry
+        bits = record[KIND_AT]
+        if bits & EXPIRES or bits & KIND_BITS in (DELETED, OWN):
+            continue
+        counts[slot] = count = counts.get(slot, 0) + 1
+        if count > VERSIONS_MAX:
+            continue
+        version = record[:STAMP_BYTES] + source
+        if after is not None and (successor := after[0][:STAMP_BYTES] + after[1]) > version:
+            how = "del" if after[0][KIND_AT] & KIND_BITS == DELETED else "set"
+        else:
+            successor, how = now, "merge"
+        if drops and (at := bisect_right(drops, version)) < len(drops) and drops[at] < successor:
+            successor, how = drops[at], "drop"
+        if version < successor:  # else it was in the future, and a restamp has written it again
+            rows.append(make_row(slot, version, record[STAMP_BYTES:], successor, how))
+    return rows[::-1]
+
+
+class _Taken(NamedTuple):
+    """The arguments of `pair` for one model."""
+
+    model: str
+    removed: Entries
+    added: Iterable[Updates]
+    now: bytes
+
+
+class History:
+    """The history of one daemon. The flusher calls `take` and `save` in each round."""
+
+    def __init__(
+        self, node: Node, storage: Storage, environment: Environment, wake: Callable[[], None]
+    ) -> None:
+        """`wake` has the flusher begin a round. Nothing happens before `configure`."""
+        self.keep_ms = 0  # 0: there is no history
+        self.max_bytes = 0
+        self._wake = wake
+        self.failure: DiskError | None = None  # why the last rows were discarded
+        self._node = node
+        self._environment = environment
+        self._file = HistoryFile(storage.directory.path / FILE, storage.sync)
+        self._damaged_path = self._file.path.with_name(f"{FILE}.damaged")
+        self._has_damaged = False  # that file existed at the last look
+        self._lock = trio.StrictFIFOLock()  # held while a thread uses the file
+        self._taken: list[_Taken] = []  # not written yet
+        self._was_taken = trio.Event()
+        self._round_s = environment.now().mono_s  # when the flusher last came by
+        self._lost_ms = 0  # rows up to this time were discarded, and the file does not know yet
+        # When the oldest row was recorded: inf without rows, None if the file has to be examined.
+        self._oldest_ms: float | None = inf
+
+    def configure(self, keep_s: float, max_bytes: int) -> None:
+        """Set the limits. The next round applies them to the file."""
+        self.keep_ms, self.max_bytes = round(keep_s * 1000), max_bytes
+        self._node.durability.collect_replaced(bool(self.keep_ms))
+        self._oldest_ms = None
+
+    def problems(self) -> list[Problem]:
+        problems = []
+        if self.failure is not None:
+            message = f"replaced values are not recorded for undo: {self.failure.fault}"
+            problems.append(Problem("history", message, self.failure.hint, "write"))
+        if self._has_damaged:
+            message = "the history was damaged and has begun again: earlier values can't be undone"
+            hint = f"rm {quote(str(self._damaged_path))}"
+            problems.append(Problem("history", message, hint, "damaged"))
+        return problems
+
+    def _now_ms(self) -> int:
+        """Return the trusted time, so that a clock that jumps ahead evicts nothing."""
+        return self._environment.now().wall_ms - self._node.expiry.doubt_ms
+
+    # --- recording ---
+
+    def take(self, batch: Batch) -> None:
+        """Take the entries that have left the maps. Call it in the step that has made `batch`."""
+        author, models = self._node.author, self._node.durability.models
+        now = stamp(author.hlc.peek(self._now_ms())) + author.source
+        for part in batch.models:
+            log = models[part.name].log
+            if log.removed:
+                self._taken.append(_Taken(part.name, log.removed, part.entries, now))
+                log.removed = []
+        self._was_taken.set()
+        self._was_taken = trio.Event()
+
+    async def save(self) -> None:
+        """Call `save_now` in a thread, if there is anything to do."""
+        self._round_s = self._environment.now().mono_s
+        if self._taken or self.failure or self._has_damaged or self._is_expiry_due():
+            await self._in_thread(self.save_now)
+
+    def _is_expiry_due(self) -> bool:
+        """Rows expire in groups, up to 1 % late, since finding them reads the whole file."""
+        return self._oldest_ms is None or self._oldest_ms < self._now_ms() - 1.01 * self.keep_ms
+
+    def save_now(self) -> None:
+        """Write what was taken, and apply the limits. Blocks, and raises nothing."""
+        taken, self._taken = self._taken, []
+        rows: dict[str, list[Row]] = {}
+        for model, removed, added, now in taken:
+            rows.setdefault(model, []).extend(pair(removed, added, now))
+        try:
+            try:
+                self._write(rows)
+            except Damaged:
+                self._set_aside()
+                self._write(rows)
+            self.failure = None
+        except DiskError as error:
+            self.failure = error
+            ends = (row[3] for of_model in rows.values() for row in of_model)
+            self._note_lost(timestamp_of(max(ends, default=b"")))
+        self._has_damaged = os.path.exists(self._damaged_path)
+
+    def _write(self, rows: dict[str, list[Row]]) -> None:
+        path, now_ms = self._file.path, self._now_ms()
+        if not self.keep_ms:
+            with disk_errors(path, "can't delete"):
+                for old in (path, path.with_name(f"{FILE}-journal"), self._damaged_path):
+                    old.unlink(missing_ok=True)
+            self._oldest_ms = inf
+            return
+        if size := sum(row_bytes(row) for of_model in rows.values() for row in of_model):
+            self._oldest_ms = self._oldest_ms and min(self._oldest_ms, now_ms)
+        if size or self._lost_ms:
+            with disk_errors(path, "can't write"):
+                disk = shutil.disk_usage(path.parent)
+            # The rollback journal may need as much again.
+            if disk.free - 2 * min(size, self.max_bytes) < min(disk.total // 10, FREE_BYTES_MIN):
+                hint = f"df -h {quote(str(path.parent))}"
+                raise DiskError("can't write", path, "the disk is nearly full", hint)
+        if size or self._lost_ms or (self._oldest_ms is None and path.exists()):
+            lost_ms = self._lost_ms
+            self._file.add(rows, now_ms, self.max_bytes, lost_ms)
+            if self._lost_ms == lost_ms:
+                self._lost_ms = 0
+        if self._is_expiry_due():
+            self._oldest_ms = self._file.expire(now_ms, now_ms - self.keep_ms) or inf
+
+    def _note_lost(self, timestamp: int) -> None:
+        self._lost_ms = max(self._lost_ms, timestamp // TICKS_PER_MS)
+
+    def _set_aside(self) -> None:
+        with disk_errors(self._file.path, "can't rename"):
+            self._file.path.replace(self._damaged_path)
+        self._has_damaged = True
+
+    def limit_pending(self) -> None:
+        """Discard the collected entries if the disk hangs and they exceed the size limit (I7)."""
+        if self._environment.now().mono_s - self._round_s < STALLED_S:
+            return
+        logs = [model.log for model in self._node.durability.models.values() if model.log.removed]
+        size = sum(ROW_BYTES + len(record) for log in logs for record, _ in log.removed or ())
+        if size > self.max_bytes:
+            for log in logs:
+                log.removed = []
+            self._note_lost(self._node.author.hlc.last)
+            self.failure = DiskError("can't write", self._file.path, "the disk does not answer")
+
+    # --- requests ---
+
+    async def read(self, query: Query) -> Page:
+        """Return rows, those of the latest writes included. Raises TimedOut, StorageError."""
+        if not query.before:
+            await self._flush(query.model)
+        page = await self._use_file(partial(self._file.read, self._now_ms(), query))
+        return page._replace(since_ms=max(page.since_ms, self._lost_ms + 1))
+
+    async def erase(self, model: str, pattern: Pattern, match: Callable[[bytes], object]) -> int:
+        """Remove the rows of some keys, and count them. Raises TimedOut, StorageError."""
+
+        def erase() -> int:
+            with suppress(OSError):
+                self._damaged_path.unlink()  # it may have them, too
+            return self._file.erase(self._now_ms(), model, pattern, match)
+
+        await self._flush(model)
+        return await self._use_file(erase)
+
+    async def _flush(self, name: str) -> None:
+        """Wait until the entries that have left a model are taken; `save` then holds the lock."""
+        model = self._node.durability.models.get(name)
+        if model is not None and model.log.removed:
+            self._wake()
+            with trio.move_on_after(FLUSH_S) as waiting:
+                await self._was_taken.wait()
+            if waiting.cancelled_caught:
+                raise TimedOut("the history lacks the latest writes: the disk is busy")
+
+    async def _use_file(self, work: Callable[[], T]) -> T:
+        def use() -> T:
+            try:
+                return work()
+            except Damaged as error:
+                self._set_aside()
+                raise StorageError(f"{error.message}; the history begins again") from error
+
+        return await self._in_thread(use)
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        async with self._lock:
+            return await self._environment.run_blocking(work)

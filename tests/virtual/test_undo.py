@@ -1,0 +1,252 @@
+"""`undo` writes earlier values again, and destructive commands say how to call it."""
+
+import json
+import os
+import shlex
+from datetime import datetime
+
+import pytest
+
+from scuttled.cli.context import Settings
+
+
+def values(daemon, model="default"):
+    return {key: tuple(entry[:2]) for key, entry in daemon.state(model).items()}
+
+
+def paste(daemon, screen):
+    """Run the command that a screen offers, and confirm its question."""
+    (line,) = [line for line in screen.splitlines() if line.startswith("to undo: ")]
+    words = shlex.split(line.removeprefix("to undo: "))
+    code, screen = daemon.on_terminal(*words[1:], typed=b"y\n")
+    assert code == 0, screen
+    return screen
+
+
+@pytest.fixture
+def app(fleet, daemon):
+    """Three keys of three kinds, which are two minutes old."""
+    with daemon.client() as client:
+        client.set_many({"app/port": 80, "app/db": "10.0.0.2", "apple": b"\xff"})
+    fleet.time.sleep(120)
+    return daemon
+
+
+# --- one key ---
+
+
+def test_the_last_change_is_reverted_with_its_kind_and_can_be_undone_again(app):
+    app.cli("set", "app/port", "81")
+    assert app.on_terminal("undo", "app/port") == (0, "app/port = 80  (was 81)\n")
+    assert values(app)["app/port"] == ("json", b"80")
+    assert app.text("undo", "app/port") == "app/port\tset\t81\n"
+    assert values(app)["app/port"] == ("text", b"81")
+
+
+@pytest.mark.parametrize("delay_s", [0, 600])
+def test_a_deletion_is_reverted_also_after_it_was_cleaned_up(fleet, app, delay_s):
+    app.cli("del", "app/db")
+    fleet.time.sleep(delay_s)
+    app.cli("undo", "app/db")
+    assert app.text("get", "app/db") == "10.0.0.2"
+
+
+def test_a_ttl_that_was_set_by_mistake_is_reverted_after_the_key_has_expired(fleet, app):
+    app.cli("set", "app/db", "10.0.0.2", "--ttl", "1s")
+    fleet.time.sleep(5)
+    app.cli("undo", "app/db")
+    assert app.ask("get", key="app/db")["expires_ms"] == 0
+
+
+def test_a_key_that_was_created_again_does_not_get_its_value_from_before(app):
+    app.cli("del", "app/db")
+    app.cli("set", "app/db", "new")
+    assert "no value known before the last change" in app.fails(1, "undo", "app/db")
+    app.cli("undo", "app/db", "--mode", "replace", "--yes")
+    assert "app/db" not in values(app)
+
+
+def test_an_unknown_key_fails(app):
+    assert "no earlier value of 'typo'" in app.fails(1, "undo", "typo")
+
+
+@pytest.mark.parametrize("args", [[], ["app/"], ["a", "b"], ["", "--to", "1m"], ["--to", "1m"]])
+def test_many_keys_need_a_moment_and_a_confirmation(app, args):
+    app.fails(2, "undo", *args)
+
+
+def test_a_late_machine_refuses_and_names_the_writer(fleet, app):
+    app.cli("set", "app/port", "81")
+    late = fleet.daemon("late", peers=["a"])
+    late.wait("--synced")
+    assert "try it on a" in late.fails(1, "undo", "app/port")
+    assert "try it on a" in late.fails(1, "undo", "app/", "--to", "1m", "--yes")
+
+
+# --- a moment ---
+
+
+@pytest.fixture
+def changed(app):
+    app.cli("set", "app/port", "81")
+    app.cli("set", "app/port", "82")
+    app.cli("del", "app/db")
+    app.cli("set", "app/new", "x")
+    return app
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"),
+    [
+        ("merge", {"db": "10.0.0.2", "new": "x", "port": 80}),
+        ("missing", {"db": "10.0.0.2", "new": "x", "port": "82"}),
+        ("replace", {"db": "10.0.0.2", "port": 80}),
+    ],
+)
+def test_modes(changed, mode, expected):
+    changed.cli("undo", "app/", "--to", "1m", "--mode", mode, "--yes")
+    with changed.client() as client:
+        assert {key[4:]: value for key, value in client.items("app/")} == expected
+
+
+def test_the_plan_is_shown_before_the_question_and_no_writes_nothing(changed):
+    before = values(changed)
+    code, screen = changed.on_terminal("undo", "--to", "1m", "--color", "never", typed=b"n\n")
+    lines = screen.splitlines()[1:]  # after the echo
+    assert [line.split()[:3] for line in lines[:3]] == [
+        ["KEY", "NOW", "BECOMES"],
+        ["app/db", "-", "10.0.0.2"],
+        ["app/port", "82", "80"],
+    ]
+    assert lines[3].endswith(": 'app/new'")
+    assert lines[4].startswith("write 2 keys?")
+    assert (code, values(changed)) == (1, before)
+
+
+def test_a_dry_run_lists_the_plan_and_writes_nothing(changed):
+    before = values(changed)
+    plan = changed.json("undo", "--to", "1m", "--mode", "replace", "--dry-run")
+    assert [(step["key"], step["op"], step.get("value")) for step in plan] == [
+        ("app/db", "set", "10.0.0.2"),
+        ("app/new", "del", None),
+        ("app/port", "set", 80),
+    ]
+    assert values(changed) == before
+
+
+def test_nothing_is_written_if_a_key_changes_during_the_question(changed, monkeypatch):
+    def write_meanwhile(settings, *_, **__):
+        settings.request("set", key="app/port", kind="text", value=b"83")
+
+    monkeypatch.setattr(Settings, "confirm", write_meanwhile)
+    code, screen = changed.on_terminal("undo", "--to", "1m")
+    assert (code, "changed meanwhile" in screen) == (1, True)
+    assert "app/db" not in values(changed)
+
+
+def test_an_undo_offers_its_own_undo(changed):
+    before = values(changed)
+    screen = changed.on_terminal("undo", "--to", "1m", "--mode", "replace", "--yes")[1]
+    paste(changed, screen)
+    assert values(changed) == before
+
+
+def test_each_form_of_a_line_of_history_brings_its_old_value_back(fleet, app):
+    for value in "abc":
+        fleet.time.sleep(0.002)
+        app.cli("set", "k", value)
+    fields = app.json("history", "k")[1]
+    columns = app.text("history", "k").splitlines()[1].split("\t")
+    when = app.on_terminal("history", "k")[1].splitlines()[2].split()[0]
+    local = datetime.fromtimestamp(fields["time_ms"] / 1000).isoformat(" ", "milliseconds")
+    for moment in (when, local, fields["time"], columns[0], columns[7], fields["old"]["rev"]):
+        assert app.text("undo", "k", "--to", moment, "--dry-run") == "k\tset\ta\n", moment
+    assert app.text("undo", "k", "--to", fields["rev"], "--dry-run") == "k\tset\tb\n"
+
+
+def test_a_moment_at_which_the_key_was_deleted_has_no_value(fleet, app):
+    app.cli("del", "app/db")
+    fleet.time.sleep(600)
+    app.cli("set", "app/db", "new")
+    assert "no value known" in app.fails(1, "undo", "app/db", "--to", "5m", "--yes")
+
+
+def test_a_restamp_leaves_no_interval_that_covers_later_times(fleet, app):
+    app.clock_ahead_s = 86400
+    app.cli("set", "app/db", "future")
+    fleet.time.sleep(2)
+    app.clock_ahead_s = 0
+    fleet.time.sleep(5)
+    app.cli("restamp", "--yes")
+    fleet.time.sleep(200)
+    app.cli("del", "app/db")
+    fleet.time.sleep(600)
+    assert app.text("undo", "app/db", "--to", "1m", "--dry-run") == ""
+
+
+def test_wait_returns_when_the_others_have_the_values(fleet):
+    a, b = fleet.chain("a", "b")
+    a.cli("set", "k", "1")
+    a.cli("set", "k", "2")
+    assert "saved on 1 of 1" in a.run("undo", "k", "--wait", "all")[2]
+    assert b.text("get", "k") == "1"
+
+
+# --- destructive commands ---
+
+
+@pytest.mark.parametrize("prefixes", [["app"], ["app/", "-x*"], [""]], ids=str)
+def test_del_by_prefix_offers_an_undo_that_works(app, prefixes):
+    app.cli("set", "--", "-x*1", "just written")
+    before = values(app)
+    paste(app, app.on_terminal("del", "--prefix", "--yes", "--", *prefixes)[1])
+    assert values(app) == before
+
+
+def test_the_offer_works_for_a_value_of_a_writer_whose_clock_is_ahead(fleet):
+    a, b = fleet.chain("a", "b")
+    b.clock_ahead_s = 45
+    b.cli("set", "k/1", "v", "--wait", "all")
+    paste(a, a.on_terminal("del", "--prefix", "k/", "--yes")[1])
+    assert a.text("get", "k/1") == "v"
+
+
+@pytest.mark.parametrize("meets_a_peer", [False, True])
+def test_a_drop_offers_an_undo_that_works(fleet, daemon, meets_a_peer):
+    daemon.set_many({"a": "1", "b": "2"}, "hosts")
+    before = values(daemon, "hosts")
+    screen = daemon.on_terminal("model", "drop", "hosts", typed=b"y\n")[1]
+    if meets_a_peer:  # the drop was private, so the model is gone then
+        fleet.daemon("b", peers=["a"]).wait("--synced")
+    paste(daemon, screen)
+    assert values(daemon, "hosts") == before
+
+
+def test_an_import_that_replaces_offers_an_undo_that_works(app, tmp_path):
+    before = values(app)
+    (tmp_path / "keys.json").write_text(json.dumps({"port": 1, "added": 2}))
+    args = ("--mode", "replace", "--under", "app/", "--yes", os.fspath(tmp_path / "keys.json"))
+    paste(app, app.on_terminal("import", *args)[1])
+    assert values(app) == before
+
+
+def test_a_pipe_gets_no_offer(app):
+    assert app.run("del", "--prefix", "app/", "--yes")[2] == "2 keys deleted from default\n"
+
+
+@pytest.mark.parametrize("command", ["del --prefix k", "model drop m", "import --mode replace"])
+@pytest.mark.parametrize("how", [{"args": ["--memory"]}, {"env": {"SCUTTLED_HISTORY_KEEP": "0"}}])
+def test_without_a_history_the_question_says_so_first(fleet, how, command, tmp_path):
+    daemon = fleet.daemon(**how)
+    daemon.cli("-m", "m", "set", "k", "v")
+    (tmp_path / "keys.json").write_text('{"other": 1}')
+    file = [os.fspath(tmp_path / "keys.json")] * command.startswith("import")
+    screen = daemon.on_terminal("-m", "m", *command.split(), *file, typed=b"y\n")[1]
+    assert screen.index("can't be undone") < screen.index("[y/N]")
+    assert "to undo" not in screen
+
+
+@pytest.mark.parametrize("options", [["--type", "log"], ["--ttl", "1h"]], ids=str)
+def test_the_drop_of_a_model_that_is_not_recorded_says_so(daemon, options):
+    daemon.cli("model", "create", "m", *options)
+    assert "can't be undone" in daemon.on_terminal("model", "drop", "m", typed=b"n\n")[1]
