@@ -32,13 +32,7 @@ the same bytes at the same times, in any process.
 gaps in the rules of replication.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from scuttled.simulation.history import Violation
-    from scuttled.simulation.trial import SAFETY_S, Outcome, Plan, Summary, Trial, run_many, run_one
-    from scuttled.simulation.world import ALL, DESCRIPTIONS, Faults
+from scuttled.simulation.exports import __getattr__ as __getattr__
 
 __all__ = [
     "ALL",
@@ -53,11 +47,3 @@ __all__ = [
     "run_many",
     "run_one",
 ]
-
-
-def __getattr__(name: str) -> object:
-    """Import these names on first use: they need trio, and `paper` runs without it."""
-    for part in ("history", "world", "trial") if name in __all__ else ():
-        if hasattr(module := import_module(f"{__name__}.{part}"), name):
-            return getattr(module, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -62,7 +62,7 @@ def test_a_failed_run_names_the_line_ends(script, capfd, before):
     settings = Settings({})
     settings.argv = [*before, script(b"#!/bin/sh -e\r\ntrue\r\n")]
     row = ChangeRow("set", "default", "k", "text", b"", "", "", "", 0)
-    assert Handler(settings, DeferredSignals(), None).run(row, {})
+    assert Handler(settings, DeferredSignals(), "watch", None).run(row, {})
     assert "x.sh has Windows line ends" in capfd.readouterr().err
 
 
