@@ -64,6 +64,10 @@ ROWS = {
         "api.limits.PATTERN_BYTES_MAX",
     ],
     "writers in the cursor of a watch": ["daemon.control.watch.CLOCK_ENTRIES_MAX"],
+    "changes in one answer of `history`; their values, over HTTP": [
+        "api.history.ROWS_MAX",
+        "daemon.http.app.HISTORY_BYTES_MAX",
+    ],
     "a whole model in one answer: of `get`; of `updates`": [
         "daemon.control.key_operations.MODEL_BYTES_MAX",
         "daemon.control.model_operations.UPDATES_BYTES_MAX",

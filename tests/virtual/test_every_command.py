@@ -26,6 +26,7 @@ COMMANDS = split("""
     set svc/db/a 10.0.0.8:5432; services; services db
     help; help config show; completion bash; completion zsh; completion fish; version
     bench set -n 5; bench get -n 5; bench watch -n 5; bench catch-up -n 5 -q; del svc/web
+    history; undo svc/web; del svc/web
 """)
 # Commands with tests of their own: they end a daemon, start some, or need more of them.
 ELSEWHERE = {
@@ -41,6 +42,7 @@ TABLES = {
     "ls -l": "KEY VALUE KIND REV NODE AGE",
     "ls --depth 1": "KEY KEYS",
     "model ls": "NAME TYPE KEYS TOMBSTONES SIZE",
+    "history": "WHEN KEY CHANGE FROM TO BY",
     "peers": "NODE ADDRESS STATE RTT LAG SEEN VERSION",
     "invite --list": "ID STATE USED EXPIRES USED BY",
     "config show --origin": "KEY VALUE ORIGIN",

@@ -9,7 +9,6 @@ from scuttled.api.history import ROWS_MAX, WAIT_S, HistoryRow, Pages, history_fi
 from scuttled.api.json_form import parse_json, revision, update_fields
 from scuttled.api.patterns import is_pattern
 from scuttled.cli import output
-from scuttled.cli.commands.render.unified_diff import unified_diff
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import POSITIVE, argument, command, option
 from scuttled.cli.formatting import clock_time, escape, printable
@@ -164,6 +163,8 @@ def _is_long(line: Line) -> bool:
 
 def _show_diffs(settings: Settings, lines: Sequence[Line]) -> None:
     """Write each change of one key as a heading, and the lines that differ."""
+    from scuttled.cli.commands.render.unified_diff import unified_diff  # slow to import
+
     for line in lines:
         row = line.row
         remark = "" if row.kind in (None, row.old_kind) else f", from {row.old_kind} to {row.kind}"

@@ -90,7 +90,7 @@ def test_the_result_does_not_depend_on_the_number_of_processes(scuttled):
 def test_scenarios_print_what_happened_what_was_checked_and_a_verdict(scuttled):
     done = scuttled("simulate", "--scenarios", "deleting")
     lines = [line.split("\t") for line in done.out.decode().splitlines()]
-    assert [line[0] for line in lines] == ["happened", *["checked"] * 4]
+    assert [line[0] for line in lines] == ["happened", *["checked"] * 5]
     assert lines[0][2] == "deleting"
     assert "\nseed 1: all guarantees held, trace " in done.err
 

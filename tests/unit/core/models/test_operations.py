@@ -43,7 +43,9 @@ def test_only_arguments_that_have_a_default_may_be_left_out():
     for args in ([], ["a", "b", "c"]):
         with pytest.raises(UsageError, match=f"greet takes name mark, not {len(args)} arguments"):
             call(Sample(), "greet", args)
-    with pytest.raises(Refused, match="no operation 'secret' in a model of type sample \\(allowed: greet\\)"):
+    with pytest.raises(
+        Refused, match="no operation 'secret' in a model of type sample \\(allowed: greet\\)"
+    ):
         call(Sample(), "secret", [])
 
 
