@@ -74,6 +74,7 @@ def test_json_output_is_one_object_per_line_with_a_version(daemon):
 
 
 def test_a_terminal_gets_a_table_with_a_header(daemon):
+    daemon.cli("set", "svc/web", "10.0.0.8:80" * 20)
     daemon.cli("set", "svc/web", "10.0.0.9:80" * 20)
     daemon.cli("invite")
     for command, header in TABLES.items():
