@@ -55,6 +55,12 @@ def is_certain(breakage):
     """Return False if griffe has only compared the source text of two expressions."""
     if breakage.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
         return not isinstance(breakage.old_value.default, griffe.ExprCall)
+    if breakage.kind is griffe.BreakageKind.CLASS_REMOVED_BASE:  # its module may have moved
+        old, new = (
+            {str(base).partition("[")[0].rpartition(".")[2] for base in bases}
+            for bases in (breakage.old_value, breakage.obj.bases)
+        )
+        return not old <= new | {base.name for base in breakage.obj.mro()}
     return breakage.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
 
 

@@ -95,3 +95,19 @@ def test_names_are_compared_wherever_they_are_defined(tmp_path):
         "python: Map.get(name): Parameter was added as required",
         "python: scuttled.limit: is not in __all__",
     ]
+
+
+@pytest.mark.parametrize(
+    ("bases", "found"), [("Base", []), ("", ["python: Map: Base class was removed"])]
+)
+def test_a_base_class_may_move_to_another_module_but_not_go(tmp_path, bases, found):
+    pytest.importorskip("griffe")
+    from releases import names
+
+    for version, module, parents in (("old", "here", "Base"), ("new", "there", bases)):
+        (package := tmp_path / version / "scuttled").mkdir(parents=True)
+        (package / f"{module}.py").write_text("class Base: ...")
+        text = f"from scuttled.{module} import Base\nclass Map({parents}): ..."
+        (package / "__init__.py").write_text(text)
+    old, new = (names.load(tmp_path / version) for version in ("old", "new"))
+    assert list(names.breaks(old, new, {"scuttled": ["Map"]}, {"scuttled": ["Map"]})) == found
