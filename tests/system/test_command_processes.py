@@ -27,7 +27,11 @@ def test_values_pass_unchanged_through_files_and_pipes(shared, model, tmp_path):
         cat value | scuttled set pipe - && scuttled get pipe | cmp value - &&
         mkfifo named && { scuttled export > named & scuttled import -m "$1.copy" named; }
     """
-    message = f"2 keys imported into {model}.copy\n"
+    message = (
+        f"scuttled: created model {model}\n"
+        f"scuttled: created model {model}.copy; a similar one is {model}\n"
+        f"2 keys imported into {model}.copy\n"
+    )
     assert shell(shared, script, model, cwd=tmp_path) == (0, "", message)
     copied = {key: row[:2] for key, row in shared.state(f"{model}.copy").items()}
     assert copied == dict.fromkeys(("file", "pipe"), ("bytes", bytes(range(256)) * 2048))

@@ -75,7 +75,7 @@ def test_the_page_follows_members_and_keys_over_crashes_and_restarts(fleet, brow
     c.kill9()
     _agrees(page, a, c="silent")
     page.until("document.querySelector('#members .why')?.textContent.includes('refused')")
-    page.until("document.querySelector('#problems').textContent.includes('scuttled serve')")
+    page.until("document.querySelector('#problems').textContent.includes('scuttled doctor')")
     c.start()
     _agrees(page, a, c="up")
     b.set_many({"svc/web": "10.0.0.9:80"})

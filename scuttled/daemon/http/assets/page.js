@@ -67,7 +67,9 @@ function showDaemon() {
   if (!status && !isAway) return;
   const behind = !status?.caught_up;
   // A page that stays open may meet an older daemon, which has no headline.
-  setText(byId("health"), escaped((!isAway && status.headline) || problems[0]?.words || status.summary));
+  const headline = (!isAway && status.headline) || problems[0]?.words || status.summary;
+  const isAlsoBehind = behind && !isAway && problems.length > 0 && problems[0].code !== "catch-up";
+  setText(byId("health"), escaped(headline) + (isAlsoBehind ? "; not caught up" : ""));
   setClass(byId("health"), problems.length ? "bad" : behind ? "late" : "good");
   if (!status) return;
   setText(byId("name"), escaped(status.name));
