@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from scuttled.cli import candidates, output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Settings, join
 from scuttled.cli.declaration import (
     COMMANDS,
     DECLARED,
@@ -170,38 +170,48 @@ class Verb(click.Command):
             formatter.write(f"  {line}\n")
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        argv: list[str] = []
-        if self.declared.runs_command:
-            end = args.index("--") if "--" in args else len(args)
-            if args[end:] == ["--"] and not ctx.resilient_parsing:
-                raise click.UsageError("missing command after --", ctx)
-            args, argv = args[:end], args[end + 1 :]
-            ctx.ensure_object(Settings).argv = argv
-        if self.declared.dashes:
-            args = [*self._options_first(ctx, args)]
-        argument_count = len(args) - args.index("--") - 1 if "--" in args else 0
         try:
-            remaining = super().parse_args(ctx, args)
+            remaining = self._parse(ctx, [*args])
         except click.NoSuchOption as error:
             if (meant := self._count_option()) and error.option_name in _COUNT_OPTIONS:
-                hint = _with_option(ctx.ensure_object(Settings).words, error.option_name, meant)
                 message = f"no such option {error.option_name!r}: did you mean {meant!r}?"
-                raise UsageError(message, hint=hint or f"{ctx.command_path} --help") from None
-            if not self.declared.dashes or not error.option_name.startswith("--"):
+                corrected = _with_option(args, error.option_name, meant)
+            elif self.declared.dashes and error.option_name.startswith("--"):
+                message, corrected = _message_of(error), self._correct(args, error)
+            else:
                 raise
-            typed = ctx.ensure_object(Settings).words
-            hint = self._suggest_command(typed, error, argument_count)
-            raise UsageError(
-                _message_of(error), hint=hint or f"{ctx.command_path} --help"
-            ) from None
+            hint = f"{ctx.command_path} --help"
+            if self._is_valid(corrected):  # the command line may have more than one fault
+                before = ctx.ensure_object(Settings).words[: -len(args)]
+                hint = join(["scuttled", *before, *corrected])
+            raise UsageError(message, hint=hint) from None
         except click.BadOptionUsage as error:
             error.ctx = ctx  # for the hint
             raise
-        if argv:  # otherwise the error would come with the first change, maybe in a week
+        # Otherwise the error would come with the first change, maybe in a week.
+        if self.declared.runs_command and (argv := ctx.ensure_object(Settings).argv):
             from scuttled.cli.scripts import check_program
 
             check_program(argv[0])
         return remaining
+
+    def _parse(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if self.declared.runs_command:
+            end = args.index("--") if "--" in args else len(args)
+            if args[end:] == ["--"] and not ctx.resilient_parsing:
+                raise click.UsageError("missing command after --", ctx)
+            args, ctx.ensure_object(Settings).argv = args[:end], args[end + 1 :]
+        if self.declared.dashes:
+            args = [*self._options_first(ctx, args)]
+        return super().parse_args(ctx, args)
+
+    def _is_valid(self, args: list[str]) -> bool:
+        """Return True if the command accepts these words. Runs nothing, and shows no help."""
+        try:
+            self._parse(click.Context(self, obj=Settings(), help_option_names=[]), [*args])
+        except (click.UsageError, UsageError):
+            return False
+        return True
 
     def _count_option(self) -> str:
         """Return the option of this command that takes a number of items, or ""."""
@@ -241,44 +251,29 @@ class Verb(click.Command):
                 arguments.append(word)
         yield from ("--", *arguments)
 
-    def _suggest_command(self, typed: list[str], error: click.NoSuchOption, count: int) -> str:
-        """Return the command line that was probably meant by one with an unknown option, or "".
-
-        `count` is the number of its arguments.
-        """
+    def _correct(self, args: list[str], error: click.NoSuchOption) -> list[str]:
+        """Return the words that were probably meant by those with an unknown option."""
         from difflib import get_close_matches
-        from shlex import join
 
         name = error.option_name
-        index = [word.partition("=")[0] for word in typed].index(name.partition("=")[0])
-        similar = get_close_matches(name, error.possibilities or (), 1, _SIMILARITY_MIN)
-        before, word, after = typed[:index], typed[index], typed[index + 1 :]
-        parameters = [*self.declared.parameters.values(), *GLOBALS.values()]
-        room = sum(POSITIVE.stop if p.is_many else 1 for p in parameters if not p.flags)
-        if similar:
-            takes_value = any(similar[0] in p.flags and not p.is_flag for p in parameters)
-            if count - (takes_value and "=" not in word) > room:
-                return ""
-            return join(["scuttled", *before, word.replace(name, similar[0], 1), *after])
+        index = [word.partition("=")[0] for word in args].index(name.partition("=")[0])
+        before, word, after = args[:index], args[index], args[index + 1 :]
+        if similar := get_close_matches(name, error.possibilities or (), 1, _SIMILARITY_MIN):
+            return [*before, word.replace(name, similar[0], 1), *after]
         if self.declared.runs_command:
-            return join(["scuttled", *before, f"\\{word}", *after])
-        if count >= room:
-            return ""  # the word can't be one more argument
+            return [*before, f"\\{word}", *after]
         others = [*before, *after]
         end = others.index("--") if "--" in others else len(others)
-        return join(["scuttled", *others[:end], "--", word, *others[end + 1 :]])
+        return [*others[:end], "--", word, *others[end + 1 :]]
 
 
-def _with_option(typed: list[str], wrong: str, meant: str) -> str:
-    """Return the command line with the option `meant` for `wrong`; "" if that is not a word."""
-    from shlex import join
-
-    for index, word in enumerate(typed):
+def _with_option(args: list[str], wrong: str, meant: str) -> list[str]:
+    """Return the words with the option `meant` for `wrong`; unchanged if that is not a word."""
+    for index, word in enumerate(args):
         name, equals, value = word.partition("=")
         if name == wrong:
-            option = [meant, value] if equals else [meant]
-            return join(["scuttled", *typed[:index], *option, *typed[index + 1 :]])
-    return ""
+            return [*args[:index], meant, *([value] if equals else []), *args[index + 1 :]]
+    return args
 
 
 def _option_length(word: str, takes_value: Mapping[str, bool]) -> int:

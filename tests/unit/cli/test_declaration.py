@@ -217,3 +217,10 @@ def test_the_usage_shows_parameters_as_they_are_declared(scuttled):
         usage = f"Usage: scuttled {name} [OPTIONS]{arguments}\n"
         assert scuttled(name, "--help").out.decode().startswith(usage)
     assert b"\n  --peers A,B  " in scuttled("serve", "--help").out
+
+
+@pytest.mark.parametrize(
+    "line", ["get --js --js", "get k --js --default", "ls --max x", "watch --onc --for x"]
+)
+def test_a_correction_is_no_hint_if_another_fault_remains(scuttled, line):
+    assert f"scuttled {line.split()[0]} --help" in scuttled(*line.split()).err
