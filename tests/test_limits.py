@@ -68,6 +68,15 @@ ROWS = {
         "api.history.ROWS_MAX",
         "daemon.http.app.HISTORY_BYTES_MAX",
     ],
+    "a run: its payload; its targets": [
+        "api.runs.PAYLOAD_BYTES_MAX",
+        "core.runs.rollout.TARGETS_MAX",
+    ],
+    "of one machine: labels; names of orders; a file of signers": [
+        "api.labels.LABELS_MAX",
+        "api.runs.NAMES_MAX",
+        "cli.commands.run.ssh_keys.FILE_BYTES_MAX",
+    ],
     "a whole model in one answer: of `get`; of `updates`": [
         "daemon.control.key_operations.MODEL_BYTES_MAX",
         "daemon.control.model_operations.UPDATES_BYTES_MAX",

@@ -84,7 +84,9 @@ class DeferredSignals:
         environ: Mapping[str, str],
         *,
         within_s: float,
-        output: IO[bytes] | None = None,
+        output: IO[bytes] | int | None = None,
+        errors: int | None = None,
+        meanwhile: Callable[[], None] | None = None,
         is_long: Callable[[int], None] = lambda target: None,
         before_start: Callable[[], None] | None = None,
     ) -> int:
@@ -95,7 +97,8 @@ class DeferredSignals:
         it. A command that was killed by signal N has the code 128 + N, as in a shell. `output`
         receives standard output and error of the command; by default it inherits those of this
         process. `is_long` is called once if it takes longer than SLOW_COMMAND_S, with the id for
-        `kill`. `before_start` is called in the new process.
+        `kill`. `before_start` is called in the new process. `errors` receives standard error
+        instead of `output`. For `meanwhile`, see `Child.attend`.
 
         Raises UsageError if the command cannot be started, and TimedOut if it was ended because it
         took longer than `within_s`. 0 is no limit.
@@ -112,7 +115,7 @@ class DeferredSignals:
                 shares_terminal=_is_in_foreground(),
                 stdin=PIPE,
                 stdout=output,
-                stderr=None if output is None else STDOUT,
+                stderr=errors or (None if output is None else STDOUT),
                 env={**os.environ, **environ},
                 preexec_fn=before_start,
             )
@@ -126,7 +129,11 @@ class DeferredSignals:
         try:
             for number in self._received[received_before:]:  # they came while it was started
                 self._forward(number)
-            code = child.finish(value, within_s if 0 < within_s < _LIMIT_S_MAX else None)
+            limit_s = within_s if 0 < within_s < _LIMIT_S_MAX else None
+            if meanwhile is None:
+                code = child.finish(value, limit_s)
+            else:
+                code = child.attend(value, limit_s, meanwhile)
             # Nothing of an interrupted run may be left when it is repeated.
             if code is None or (code and self._received and not child.shares_terminal):
                 child.end()
@@ -138,6 +145,11 @@ class DeferredSignals:
             message = f"{argv[0]!r} was stopped after its time limit of {format_duration(within_s)}"
             raise TimedOut(message)
         return code
+
+    @property
+    def is_pending(self) -> bool:
+        """True if a signal came, and will end the command at its next wait."""
+        return bool(self._received)
 
     def check(self) -> None:
         """Raise Stopped if a signal came since the last wait."""

@@ -211,7 +211,8 @@ def _cut_name(cell: str, size: int) -> str:
     return cut(cell, size - len(tail)) + tail
 
 
-_CUTS = {"ADDRESS": _cut_address, "NAME": _cut_name, "NODE": _cut_name}  # by title of the column
+# By the title of the column.
+_CUTS = {"ADDRESS": _cut_address, "NAME": _cut_name, "NODE": _cut_name, "MACHINE": _cut_name}
 
 
 def pad(cell: str, size: int) -> str:

@@ -14,7 +14,7 @@ _SIMILARITY_MIN = 0.5
 # All names are without the prefix. These are the ones that users can set.
 _VALID = {
     *(setting.word.upper() for setting in SETTINGS),
-    *("CONFIG", "MODEL", "OUTPUT", "TIMEOUT"),
+    *("CONFIG", "MODEL", "OUTPUT", "TIMEOUT", "PASSPHRASE"),
 }
 # Names that users may expect, with the valid name of each: the keys of the file, and other words.
 _ALIASES = {

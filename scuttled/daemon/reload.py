@@ -34,7 +34,7 @@ APPLIED = frozenset({
     *("peers", "join", "links", "max_clock_skew_s", "forget_after_s", "keep_deleted_s", "rejoin"),
     *("max_size", "enforce", "read_only", "tls_ca", "tls_cert", "tls_key", "verify_names"),
     *("render", "on", "http_write", "http_hosts", "http_token", "log_level", "log_format"),
-    *("service", "history_keep_s", "history_max_size"),
+    *("service", "history_keep_s", "history_max_size", "labels"),
 })  # fmt: skip
 
 Preparer = Callable[[Config], Callable[[], None]]

@@ -81,8 +81,10 @@ class RuleRunner:
             return
         if not is_running and problem.about in map(str, self._rules):
             problem = problem._replace(message=self._environment.with_sandbox(problem.message))
+        is_repeated = problem.code == "run" and self._reports.get(connection) == problem
         self._reports[connection] = problem
-        logger.warning("%s", problem.message)
+        if not is_repeated:  # a listener for orders sends its state again and again
+            logger.warning("%s", problem.message)
 
     def _reconcile(self) -> None:
         """Stop rules that are no longer wanted, and start new ones."""
@@ -173,5 +175,6 @@ class RuleRunner:
 
 def _cursor_name(rule: OnRule) -> str:
     """Return the name of the rule's cursor file. A changed rule gets a new one and starts over."""
-    identity = (rule.model, rule.keys, rule.events, rule.run)
+    # For orders the file is only a lock, by which a changed rule waits for the old one.
+    identity = rule.orders or (rule.model, rule.keys, rule.events, rule.run)
     return hashlib.sha256(repr(identity).encode()).hexdigest()[:16]

@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from subprocess import DEVNULL as DEVNULL
 from subprocess import PIPE as PIPE
@@ -59,6 +59,22 @@ class Child(Popen[bytes]):
             self.communicate(value, within_s)
         except TimeoutExpired:
             return None
+        return self.exit_code(0)
+
+    def attend(
+        self, value: bytes, within_s: float | None, meanwhile: Callable[[], None]
+    ) -> int | None:
+        """Like `finish`, for a value that fits into a pipe. Calls `meanwhile` again and again."""
+        assert self.stdin is not None
+        with suppress(BrokenPipeError), self.stdin:
+            self.stdin.write(value)
+        began = time.monotonic()
+        while self.poll() is None:
+            so_far_s = time.monotonic() - began
+            if within_s is not None and so_far_s >= within_s:
+                return None
+            time.sleep(min(0.001 + so_far_s / 4, 5 * POLL_S))
+            meanwhile()
         return self.exit_code(0)
 
     def exit_code(self, within_s: float) -> int | None:

@@ -31,7 +31,7 @@ COMMANDS = split("""
 # Commands with tests of their own: they end a daemon, start some, or need more of them.
 ELSEWHERE = {
     *("serve", "leave", "demo", "forget", "members", "verify", "batch", "expel", "restamp"),
-    *("install", "doctor", "cert", "ping", "simulate", "register"),
+    *("install", "doctor", "cert", "ping", "simulate", "register", "run"),
 }
 SILENT = {
     *("set", "emit", "render", "model create", "model drop", "import", "wait"),

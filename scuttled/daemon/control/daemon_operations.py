@@ -1,9 +1,10 @@
 """Operations on the daemon, its log, and the connection itself."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Annotated, Any
 
+from scuttled.api import runs
 from scuttled.api.protocol import VERSIONS
 from scuttled.api.rows import LOG_LEVELS, LogRow
 from scuttled.api.status import ModelRow, StatusFields
@@ -27,7 +28,7 @@ from scuttled.daemon.control.operation import (
     control_operation,
     one_of,
 )
-from scuttled.errors import NoCommonProtocol, UsageError
+from scuttled.errors import NoCommonProtocol, Refused, UsageError
 from scuttled.system.histogram import BOUNDS_S
 from scuttled.system.logs import KeptLine, LogRing
 from scuttled.util.printable import one_line
@@ -150,6 +151,38 @@ def report_run(
     message = f"{name}: {one_line(message)[:MESSAGE_CHARS]}"
     context.daemon.report_run(connection, Problem("rule", message, hint, about=name), running)
     return Answer({})
+
+
+@control_operation(writes=DAEMON)
+def take_orders(
+    context: Context, connection: object, *, names: Sequence[str], problem: str = "", hint: str = ""
+) -> Answer:
+    """Let this connection be the machine's only listener for these names, while it lasts."""
+    node, daemon, now = context
+    listeners = node.members.listeners
+    for name in names:
+        runs.check_name(name)
+        if listeners.get(name, connection) is not connection:
+            raise Refused(f"this machine already has a listener for the orders {name!r}")
+    if len({*listeners, *names}) > runs.NAMES_MAX:
+        raise Refused(f"too many names of orders on this machine (maximum: {runs.NAMES_MAX})")
+    set_listener(node, connection, names, now)
+    about = f"on {' '.join(names)}"[:NAME_CHARS]
+    failure = Problem(
+        "run", one_line(problem)[:MESSAGE_CHARS], one_line(hint)[:NAME_CHARS], about=about
+    )
+    daemon.report_run(connection, failure if problem else None, False)
+    identity = {"node": node.author.node_id.hex(), "name": node.settings.name}
+    return Answer({**identity, "labels": [*node.settings.labels]})
+
+
+def set_listener(node: Node, connection: object, names: Sequence[str], now: Instant) -> None:
+    """Publish that a connection takes the orders for exactly these names."""
+    old = node.members.listeners
+    others = {name: owner for name, owner in old.items() if owner is not connection}
+    node.members.listeners = others | dict.fromkeys(names, connection)
+    if node.members.listeners != old and not node.members.is_stopping:
+        node.announce(now.wall_ms)
 
 
 @control_operation(writes=NOTHING)

@@ -54,6 +54,8 @@ OPERATIONS: dict[str, ControlOperation] = {
 
 BATCH_MAX = 64  # requests that are carried out at once: at most about a millisecond
 
+# The effect of these lasts as long as their connection.
+_OF_CONNECTION = ("register", "deregister", "report_run", "take_orders")
 _SIMPLE = frozenset((str, bytes, int, bool))
 # A `set` with other fields than these depends on what is there, or waits for other members.
 _PLAIN_SET = frozenset(("id", "op", "model", "key", "kind", "value", "ttl_ms", "hold_ms"))
@@ -165,7 +167,7 @@ class Requests:
             bulk.check_count(number("held", fields.get("held", sent)))
             bulk.add(operation, arguments, self.node, now)
             return bulk.steps(context, arguments["mode"], dry_run=arguments["dry_run"])
-        if operation.name in ("register", "deregister", "report_run"):  # owned by the connection
+        if operation.name in _OF_CONNECTION:
             return operation.run(context, self, **arguments)
         return operation.run(context, **arguments)
 
@@ -173,6 +175,7 @@ class Requests:
         """End what lasts as long as the connection."""
         self.node.registrations.remove(self, now)
         self.daemon.report_run(self, None, False)
+        daemon_operations.set_listener(self.node, self, (), now)
 
     def note_failure(self, request: Request) -> None:
         """Note that a request has failed. A bulk that it belongs to is then not written."""

@@ -16,6 +16,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from typing import Any
 from zlib import crc32
 
 from scuttled.api.json_form import revision
@@ -55,6 +56,7 @@ class Handler:
         self._file: int | None = None  # the descriptor of the locked file
         # The attempts for each change that the cursor has not moved past, the latest run last.
         self._attempts: dict[str, int] = {}
+        self._has_orphan = False  # the file names a process that still runs
         self._has_problem = False  # the last report was of a long run or a failure
 
     # --- the run before this one ---
@@ -74,7 +76,7 @@ class Handler:
         finally:
             self._end_report()
             if path is not None and self._file is not None:
-                if not self._attempts:
+                if not (self._attempts or self._has_orphan):
                     with suppress(OSError):
                         os.unlink(path)
                 os.close(self._file)
@@ -115,7 +117,9 @@ class Handler:
                     orphan.end()
                 return not orphan.is_running()
 
+            self._has_orphan = True
             self._wait(has_ended, f"an interrupted run (process {orphan.pid})", until)
+            self._has_orphan = False
 
     def _wait(self, is_over: Callable[[], bool], what: str, until: float | None) -> None:
         if is_over():
@@ -148,7 +152,6 @@ class Handler:
             message = f"{argv[0]} was interrupted {ATTEMPTS_MAX} times for {about}"
             self._report("failed", f"{message}, and is not run again for it")
             return 1
-        self._record(is_synced=True)
 
         def report_long(target: int) -> None:
             if self._limit_s is None:  # a user who has set a limit wants no report
@@ -159,6 +162,28 @@ class Handler:
                 )
                 self._report("long", message, f"kill -- {target}")
 
+        try:
+            code, message = self.execute(row, environ, attempt, is_long=report_long)
+        except UsageError:
+            self._attempts[change] -= 1  # it has not run
+            self._record(is_synced=False)
+            raise
+        if code:
+            self._signals.check_output()  # a signal to us, or our closed output, may have ended it
+            self._report("failed", f"{message} for {about}{line_ends_note(argv)}")
+        else:
+            self._report_over()
+        return code
+
+    def execute(
+        self, row: ChangeRow, environ: dict[str, str], attempt: int = 1, **options: Any
+    ) -> tuple[int, str]:
+        """Run the command once. Returns its exit code, and a sentence about its end.
+
+        `options` are those of `run_command`. Raises UsageError if the run can't begin.
+        """
+        argv = self._settings.argv
+        self._record(is_synced=bool(self._attempts))
         node = revision(row.rev)[0] if row.rev else ""
         fields = {"OP": row.op, "KEY": row.key, "NODE": node, "REV": row.rev}
         fields["ATTEMPT"] = str(attempt)
@@ -171,23 +196,12 @@ class Handler:
                 row.value or b"",
                 variables | environ,
                 within_s=self._within_s,
-                is_long=report_long,
                 before_start=None if self._file is None else self._record_process,
+                **options,
             )
-            message = f"{argv[0]} exited with {code}"
-            note = line_ends_note(argv) if code else ""
         except TimedOut as error:
-            code, message, note = error.code, error.message, ""
-        except UsageError:
-            self._attempts[change] -= 1  # it has not run
-            self._record(is_synced=False)
-            raise
-        if code:
-            self._signals.check_output()  # a signal to us, or our closed output, may have ended it
-            self._report("failed", f"{message} for {about}{note}")
-        else:
-            self._report_over()
-        return code
+            return error.code, error.message
+        return code, f"{argv[0]} exited with {code}"
 
     def note_handled(self) -> None:
         """Record that the cursor has moved past the last run."""

@@ -294,7 +294,7 @@ class Cluster(NodeNetwork):
         for _ in range(lives):
             node.author.renew()
             write(node, "k", str(node.author.life), self.now.wall_ms)
-        node._announce(self.now.wall_ms)
+        node.announce(self.now.wall_ms)
 
     def sizes(self):
         return [len(default(node).clock) for node in self.nodes]

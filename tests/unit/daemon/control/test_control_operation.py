@@ -66,5 +66,5 @@ def test_every_operation_that_writes_declares_its_data_type():
     of_daemon = {op for op, found in OPERATIONS.items() if found.writes == DAEMON}
     assert of_daemon == {
         *("invite", "join", "leave", "log_level", "part", "reload", "withdraw"),
-        *("register", "deregister", "report_run", "history_erase"),
+        *("register", "deregister", "report_run", "take_orders", "history_erase"),
     }

@@ -1,0 +1,210 @@
+"""`scuttled on --orders`: runs a command for each order, and publishes the results.
+
+The watch only wakes the listener. It then reads its keys, and `_publish` makes the daemon agree
+with its own memory. That one step also recovers from a restart, an import and a drop.
+"""
+
+import math
+import os
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from scuttled.api import runs
+from scuttled.api.json_form import revision
+from scuttled.api.rows import ChangeRow
+from scuttled.api.runs import MODEL, OUTPUT_BYTES_MAX, PROGRESS_S, Order, Report, State
+from scuttled.cli.commands.watch.handler import Handler
+from scuttled.cli.context import Settings
+from scuttled.cli.following import DeferredSignals, Outage
+from scuttled.cli.scripts import line_ends_note
+from scuttled.client.client import Client
+from scuttled.core.runs.listener import Listener, Machine, Signers
+from scuttled.errors import (
+    Exit,
+    Refused,
+    ScuttledError,
+    StorageError,
+    TimedOut,
+    UsageError,
+)
+from scuttled.system.output_tap import OutputTap
+from scuttled.util.units import format_duration
+
+POLL_S = 5.0  # interval at which an idle listener checks its file of signers
+PAUSE_S = 0.5  # between two writes that other members can provoke: refusals and repairs
+_NOT_RUN = 127  # the exit code for a command that did not start, as in a shell
+
+
+class OrderFollower:
+    """Takes the orders for some names, one at a time."""
+
+    def __init__(
+        self, settings: Settings, names: Sequence[str], signers: str | None, options: dict[str, Any]
+    ) -> None:
+        """`signers` is the path of the file with their keys. `options` are those of `on`."""
+        if not (names and settings.argv):
+            raise UsageError("--orders needs a NAME, and -- CMD", hint="scuttled help runs")
+        for name in names:
+            runs.check_name(name)
+        self._settings = settings
+        self._names = [*dict.fromkeys(names)]
+        self._signers_path = signers
+        self._options = options
+        self._signals = DeferredSignals()
+        self._handler = Handler(
+            settings, self._signals, f"on {' '.join(names)}", options["command_s"]
+        )
+        self._limit = 1 if options["once"] else options["number"] or math.inf
+        self._until = time.monotonic() + (
+            math.inf if options["for_s"] is None else options["for_s"]
+        )
+        self._handled = 0
+        self._exit_code = 0  # of the last command
+        self._machine = Machine("", "", ())
+        self._listeners: dict[str, Listener] = {}
+        # By name, the node id that an order had, until its result is written. A daemon without a
+        # disk has another id after a restart, and the operator waits under the old one.
+        self._ordered_as: dict[str, str] = {}
+
+    def follow(self, lock_path: str | None) -> None:
+        """Take orders until the options or a signal end the command. Raises TimedOut, Exit."""
+        outage = Outage(self._settings, self._signals)
+        with (
+            self._handler.alone(lock_path, self._until),
+            self._signals.installed(),
+            self._settings.connect() as client,
+        ):
+            while True:
+                try:
+                    self._follow(client, outage)
+                    break
+                except ScuttledError as error:
+                    if self._options["no_reconnect"]:
+                        raise
+                    if isinstance(error, StorageError):  # the result must outlast a full disk
+                        error = TimedOut(error.message)
+                    if not outage.pause(error, self._until):
+                        break
+        if not self._handled:
+            raise TimedOut(f"no order in {format_duration(self._options['for_s'])}")
+        if self._options["once"]:
+            raise Exit(self._exit_code)
+
+    def _follow(self, client: Client, outage: Outage) -> None:
+        self._publish(client)
+        outage.end()
+        patterns = [f"*/{self._machine.node}", f"*/{self._machine.node}/order"]
+        stream = client.stream("watch", live=True, model=MODEL, patterns=patterns)
+        while self._handled < self._limit and time.monotonic() < self._until:
+            while stream.part(waits=False) is not None:
+                pass
+            self._signals.check()
+            has_run = any(self._try_order(client, each) for each in self._listeners.values())
+            has_written = self._publish(client)
+            if has_written and not has_run:
+                self._signals.wait_for(None, time.monotonic() + PAUSE_S)
+            elif not (has_run or stream.buffered()):
+                self._signals.wait_for(client.fileno(), min(time.monotonic() + POLL_S, self._until))
+
+    def _try_order(self, client: Client, listener: Listener) -> bool:
+        """Run the command if there is an order for it. Returns False if there is none."""
+        found = _get(client, runs.order_key(listener.name, self._machine.node))
+        order = runs.unpack(Order, found.get("value"))
+        if not listener.is_new(order):
+            return False
+        self._register(client)  # a reload may have changed the labels
+        about = f"order {listener.name} from {found['name'] or revision(found['rev'])[0]}"
+        if not listener.take(order, self._machine, self._signers()[0], int(time.time() * 1000)):
+            self._settings.say(
+                f"scuttled: {about} refused: {runs.REFUSALS[listener.report.refusal]}"
+            )
+            return False
+
+        self._ordered_as[listener.name] = self._machine.node
+        began_s = published_s = time.monotonic()
+
+        def meanwhile() -> None:
+            nonlocal published_s
+            if time.monotonic() >= published_s + PAUSE_S:
+                listener.note_progress(
+                    int((published_s - began_s) // PROGRESS_S * PROGRESS_S) * 1000
+                )
+                with suppress(ScuttledError):
+                    self._publish(client)
+                published_s = time.monotonic()
+
+        row = ChangeRow("order", MODEL, listener.name, None, order.payload, found["rev"], "", "", 0)
+        variables = self._settings.variables_for_handler(MODEL, "orders")
+        with OutputTap(OUTPUT_BYTES_MAX) as tap:
+            try:
+                self._publish(client)  # so that a later listener finds out about an interruption
+                code, failure = self._handler.execute(
+                    row, variables, output=tap.stdout, errors=tap.stderr, meanwhile=meanwhile
+                )
+                if code and (code == TimedOut.code or not tap.text().strip()):
+                    tap.add_line(failure + line_ends_note(self._settings.argv))
+            except ScuttledError as error:
+                code = _NOT_RUN
+                tap.add_line(f"not started: {error.message}")
+        state = State.OK
+        if code:
+            state = State.INTERRUPTED if self._signals.is_pending else State.FAILED
+        listener.note_progress(math.ceil((time.monotonic() - began_s) * 1000))
+        listener.finish(state, code, tap.text())
+        self._handled += 1
+        self._exit_code = code
+        return True
+
+    def _signers(self) -> tuple[Signers | None, str]:
+        if self._signers_path is None:
+            return None, ""
+        from scuttled.cli.commands.run.ssh_keys import read_signers  # needs an extra
+
+        return read_signers(self._signers_path)
+
+    def _register(self, client: Client) -> None:
+        """Tell the daemon of this listener and its problems. Raises Refused if it has another."""
+        failed = [each for each in self._listeners.values() if each.failure]
+        problems = [*(each.failure for each in failed), self._signers()[1]]
+        hint = f"scuttled run {failed[0].name} --show -v" if failed else "scuttled help signers"
+        try:
+            answer = client.request(
+                "take_orders",
+                names=self._names,
+                problem="; ".join(filter(None, problems)),
+                hint=hint,
+            )
+        except UsageError as error:
+            message = f"the daemon is too old for orders; upgrade and restart it ({error.message})"
+            raise UsageError(message, hint="scuttled version") from None
+        self._machine = Machine(answer["name"], answer["node"], answer["labels"])
+
+    def _publish(self, client: Client) -> bool:
+        """Write the reports that differ from their keys. Returns True if there were any."""
+        self._register(client)
+        node = self._machine.node
+        is_busy = any(not each.report.ticket for each in self._listeners.values())
+        has_written = False
+        for name in self._names:
+            if name not in self._listeners:
+                found = runs.unpack(Report, _get(client, runs.report_key(name, node)).get("value"))
+                self._listeners[name] = Listener(name, found, lambda: os.urandom(12).hex())
+            report = self._listeners[name].report
+            value = runs.pack(report._replace(ticket="") if is_busy else report)
+            for each in dict.fromkeys([self._ordered_as.get(name, node), node]):
+                key = runs.report_key(name, each)
+                if _get(client, key).get("value") != value:
+                    client.request("set", model=MODEL, key=key, kind="json", value=value)
+                    has_written = True
+            if not is_busy:
+                self._ordered_as.pop(name, None)
+        return has_written
+
+
+def _get(client: Client, key: str) -> dict[str, Any]:
+    try:
+        return client.request("get", model=MODEL, key=key)
+    except Refused:
+        return {}

@@ -1,0 +1,100 @@
+"""Decides which orders a machine carries out, and what it reports.
+
+A *ticket* is a random number that a listener keeps only in memory, and publishes while it is idle.
+An order counts only if it names the current ticket, which it uses up. So an old order never runs
+again, whether an import, a merge or a restart brings it back. That needs neither disk nor clock.
+
+The decision trusts nothing that was replicated: keys come from a local file, and name and labels
+from the daemon's own configuration. Other members can lose an order, but never make a signed one.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from scuttled.api.labels import selects
+from scuttled.api.runs import Order, Report, State, digest_of, last_line
+
+REFUSED_MAX = 1000  # runs that are remembered as refused
+
+# By the name of each key, a function that checks a signature and the signed bytes.
+Signers = Mapping[str, Callable[[bytes, bytes], bool]]
+
+
+class Machine(NamedTuple):
+    """This machine, according to its own daemon."""
+
+    name: str
+    node: str
+    labels: Sequence[str]
+
+
+class Listener:
+    """The listener for one name."""
+
+    def __init__(self, name: str, found: Report, new_ticket: Callable[[], str]) -> None:
+        """`found` is the report of the listener before this one, whose command has ended."""
+        self.name = name
+        self._new_ticket = new_ticket
+        state = State.INTERRUPTED if found.state == State.RUNNING else found.state
+        # The caller writes this whenever the key differs, as after an import or a drop.
+        self.report = found._replace(ticket=new_ticket(), state=state)
+        # A refusal leaves the ticket valid, or any member could spoil the orders of others. So
+        # these runs are remembered: the operator relies on the refusal, even if its cause ends.
+        self._refused: set[str] = set()
+        # Describes the last result unless that was `ok`, also while the next command runs.
+        self.failure = self._describe_failure()
+
+    def is_new(self, order: Order) -> bool:
+        """Return True if an order was neither taken nor refused yet."""
+        return order.run not in ("", self.report.run) and order.run not in self._refused
+
+    def take(self, order: Order, machine: Machine, signers: Signers | None, wall_ms: int) -> bool:
+        """Return True if the command is to run for this order. Otherwise the report says why not.
+
+        Without `signers`, orders need no signature.
+        """
+        if not self.is_new(order):
+            return False
+        signed = order.signed_bytes(self.name, machine.node)
+        keys = (
+            key for key, is_valid in (signers or {}).items() if is_valid(order.signature, signed)
+        )
+        signer = next(keys, "")
+        if not order.ticket or order.ticket != self.report.ticket:
+            refusal = "ticket"
+        elif signers is not None and not signer:
+            refusal = "signers" if not signers else "signature" if order.signature else "unsigned"
+        elif not selects(order.selector, *machine):
+            refusal = "selector"
+        elif wall_ms >= order.deadline_ms:
+            refusal = "late"
+        else:
+            digest = digest_of(order.payload)
+            self.report = Report("", order.run, digest, State.RUNNING, signer=signer)
+            return True
+        if len(self._refused) >= REFUSED_MAX:
+            self._renew_ticket()
+        self._refused.add(order.run)
+        self.report = self.report._replace(refused_run=order.run, refusal=refusal)
+        return False
+
+    def note_progress(self, ms: int) -> None:
+        """Record for how long the command has run."""
+        self.report = self.report._replace(ms=ms)
+
+    def finish(self, state: State, code: int, output: str) -> None:
+        """Record the end of the command, and accept orders again."""
+        output = "" if state is State.OK else output
+        self.report = self.report._replace(state=state, code=code, output=output)
+        self.failure = self._describe_failure()
+        self._renew_ticket()
+
+    def _describe_failure(self) -> str:
+        report = self.report
+        if report.state == State.FAILED:
+            return f"run {self.name} failed with {report.code}: {last_line(report.output):.200}"
+        return f"run {self.name} was interrupted" if report.state == State.INTERRUPTED else ""
+
+    def _renew_ticket(self) -> None:
+        self.report = self.report._replace(ticket=self._new_ticket())
+        self._refused.clear()
