@@ -72,8 +72,9 @@ ROWS = {
         "api.runs.PAYLOAD_BYTES_MAX",
         "core.runs.rollout.TARGETS_MAX",
     ],
-    "of one machine: labels; names of orders; a file of signers": [
+    "of one machine: labels; each of them; names of orders; a file of signers": [
         "api.labels.LABELS_MAX",
+        "api.labels.LABEL_CHARS_MAX",
         "api.runs.NAMES_MAX",
         "cli.commands.run.ssh_keys.FILE_BYTES_MAX",
     ],

@@ -263,6 +263,8 @@ class Verb(click.Command):
         if self.declared.runs_command:
             return [*before, f"\\{word}", *after]
         others = [*before, *after]
+        if self.declared.name == "del" and self._is_valid(others):
+            return args  # taken as one more key, the option would not hold back the deletion
         end = others.index("--") if "--" in others else len(others)
         return [*others[:end], "--", word, *others[end + 1 :]]
 

@@ -4,9 +4,9 @@ import os
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Any
 
-from scuttled.api import runs
 from scuttled.api.protocol import VERSIONS
 from scuttled.api.rows import LOG_LEVELS, LogRow
+from scuttled.api.runs import NAMES_MAX, check_name
 from scuttled.api.status import ModelRow, StatusFields
 from scuttled.core.models.registry import MODELS
 from scuttled.core.node.catalog import is_dropped
@@ -161,11 +161,11 @@ def take_orders(
     node, daemon, now = context
     listeners = node.members.listeners
     for name in names:
-        runs.check_name(name)
+        check_name(name)
         if listeners.get(name, connection) is not connection:
             raise Refused(f"this machine already has a listener for the orders {name!r}")
-    if len({*listeners, *names}) > runs.NAMES_MAX:
-        raise Refused(f"too many names of orders on this machine (maximum: {runs.NAMES_MAX})")
+    if len({*listeners, *names}) > NAMES_MAX:
+        raise Refused(f"too many names of orders on this machine (maximum: {NAMES_MAX})")
     set_listener(node, connection, names, now)
     about = f"on {' '.join(names)}"[:NAME_CHARS]
     failure = Problem(

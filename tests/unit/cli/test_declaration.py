@@ -224,3 +224,7 @@ def test_the_usage_shows_parameters_as_they_are_declared(scuttled):
 )
 def test_a_correction_is_no_hint_if_another_fault_remains(scuttled, line):
     assert f"scuttled {line.split()[0]} --help" in scuttled(*line.split()).err
+
+
+def test_an_unknown_option_gets_no_hint_that_deletes_other_keys(scuttled):
+    assert "scuttled del --help" in scuttled("del", "k", "--preview").err
