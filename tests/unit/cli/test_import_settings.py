@@ -57,14 +57,19 @@ def test_a_file_has_the_same_values_however_it_is_saved(format):
         ("toml", "a = false\nb = +1_0.50\nc = '\\n'\n", dict(a=b"false", b=b"10.50", c="\\n")),
         ("ini", "Top=1\n[ Db ] ; c\nHost=5%(x)s\n", {"Top": "1", "Db": b'{"Host":"5%(x)s"}'}),
         ("ini", "a = 1\n", {"a": "1"}),
-        ("properties", "a=x\\:y #5\nb:\\u00fc\nc\n", dict(a="x:y #5", b="ü", c="")),
+        ("ini", "[a]\nb:1:2\nc=x: y\n", {"a": b'{"b":"1:2","c":"x: y"}'}),
+        ("properties", "a = b c=d\nb=C\\:\\\\temp\n", dict(a="b c=d", b="C:\\temp")),
+        ("toml.env", "a=1\n", {"a": "1"}),
+        ("properties", "a=x\\:y \\#5\nb:\\u00fc\nc\n", dict(a="x:y #5", b="ü", c="")),
     ],
 )
 def test_clear_values_are_read_without_a_note(extension, text, expected):
     assert read(text, extension) == (expected, "")
 
 
-@pytest.mark.parametrize("text", ["no", "On", "1.10", "010", "0x1f", "1:30", ".inf", "2024-03-01"])
+@pytest.mark.parametrize(
+    "text", ["no", "On", "1.10", "010", "0x1f", "1:30", ".inf", "2024-03-01", "1e-4", "089", "0o17"]
+)
 def test_yaml_that_a_type_would_change_stays_text_with_a_note(text):
     found, notes = read(f"a: 1\nb: {text}\n", "yaml")
     assert found["b"] == text
@@ -82,6 +87,16 @@ def test_yaml_that_a_type_would_change_stays_text_with_a_note(text):
         ("ini", "[a]\nb=1\n c=2\n", {"a": b'{"b":"1\\nc=2"}'}, "indented lines continue"),
         ("ini", 'a="1"\n', {"a": "1"}, "--format ini reads other"),
         ("properties", "a=1\nb=C:\\dir\n", {"a": "1", "b": "C:dir"}, "line 2: a backslash"),
+        ("ini", "[a]\nb:c=1\nb:d=2\n", {"a": b'{"b:c":"1","b:d":"2"}'}, "name ends at ="),
+        ("ini", "[a]\nb: c=1\n", {"a": b'{"b":"c=1"}'}, "name ends at :"),
+        ("ini", "[a]\nb=\\\r\nc=2\n", {"a": b'{"b":"\\\\","c":"2"}'}, "does not continue"),
+        ("toml.example", "a = false\n", {"a": "false"}, "--format toml"),
+        ("txt", "hosts: a,b\n", {"hosts: a": "b"}, "--format yaml"),
+        ("properties", "a=x\\:y #5\n", {"a": "x:y #5"}, "a comment after a value"),
+        ("properties", "export A=1\n", {"export": "A=1"}, "ends at the first space"),
+        ("properties", "[db]\n", {"[db]": ""}, "no sections"),
+        ("properties", "a=C:\\temp\n", {"a": "C:\temp"}, "in a path is an escape"),
+        ("properties", "a=x\\.y\n", {"a": "x.y"}, "a backslash is dropped"),
         ("properties", 'a="1"\n', {"a": '"1"'}, "the quotes"),
         ("properties", "a=1 \n", {"a": "1 "}, "the space around"),
         ("properties", "a\xa0=1\n", {"a\xa0": "1"}, "the space around"),
@@ -122,6 +137,12 @@ WRONG = [
     ("xml", '<a b="1"/>\n', "unsupported format .xml"),
     ("tfvars", "beta = false\n", "unsupported format .tfvars"),
     ("conf", "[db]\nhost = db1\n", "--format ini or toml"),
+    ("cfg", "; c\n[db]\nhost = db1\n", "--format ini or toml"),
+    ("conf", "a = 1\n[db]\nhost = db1\n", "--format ini or toml"),
+    ("txt", "db:\n  hosts: [a, b]\n", "--format yaml"),
+    ("yaml", "ü:\r\n\tb: 1\r\n", "not tabs"),
+    ("toml", "a = 1\nb =\xa02\n", "'b =\\xa02'"),
+    ("ini", "[program:web\na=1\n", "line 1: invalid INI"),
     ("txt", "a: 1\n", "such as yaml"),
 ]
 

@@ -6,7 +6,7 @@
 4. Otherwise the candidates are the tables and .env, as far as the file has their separators. Those
    that the extension names exclude the others.
 5. The first candidate that fits the whole file wins, in the order of release 0.2.0. A note names
-   the others that fit.
+   the others that fit. If the file resembles a settings file, a note or the error says so.
 
 Every error is a DataError that names the line and shows it.
 """
@@ -71,6 +71,8 @@ _UNSUPPORTED = (
 _EXPORT_START = '{"v":1,"scuttled_export":'
 _VARIABLE = re.compile(r"(?:export +)?[\w./-]+ *=")
 _SECTION = re.compile(r"\[+(?!(?:true|false|null)\])[^\W\d][^][,]*\]+\s*(?:[#;]|$)")
+_YAML_START = re.compile(r"(?:---|[\w./-]+:)(?:[ \r\n]|$)")
+_SETTINGS_COPY = re.compile(r"\.(ya?ml|toml|ini|properties)[.~_-]")  # such as app.toml.example
 _PIECE_BYTES = 1 << 20
 
 
@@ -105,7 +107,10 @@ class ImportFile:
     def __iter__(self) -> Iterator[Section | Entry]:
         try:
             text = self._open()
+            advice = ""
             try:
+                if not (self._tsv or self._format):
+                    advice = _settings_advice(text, self._name)
                 read: Reader = read_escaped
                 doubt = ""
                 if not self._tsv:
@@ -117,10 +122,13 @@ class ImportFile:
                     is_named=bool(self._format),
                 )
                 yield from read(source)
-                if doubt:
-                    source.note(doubt, has_place=False)
+                for remark in filter(None, (doubt, advice)):
+                    source.note(remark, has_place=False)
                 if self._flatten and not source.is_object:
                     source.note("--flatten has no effect on this format", has_place=False)
+            except DataError as error:
+                error.message += f" ({advice})" if advice else ""
+                raise
             finally:
                 with suppress(ValueError):  # the file is already closed
                     text.detach()  # otherwise the wrapper would close it
@@ -168,8 +176,7 @@ def _choose_reader(text: TextIO, file_name: str, chosen: str) -> tuple[Reader, s
         raise DataError("it is empty")
     if chosen or first.startswith(_EXPORT_START):
         return FORMATS[chosen or "json"], ""
-    file_name = os.path.basename(file_name).lower().removesuffix(".gz")
-    extension = file_name.rpartition(".")[2] if "." in file_name else ""
+    file_name, extension = _split_name(file_name)
     named = _EXTENSIONS.get(extension) or ["env"] * file_name.startswith(".env.")
     start = next((line for line in _filled_lines(text) if not line.startswith(("#", "//"))), "")
     is_bracketed = start.lstrip().startswith(("{", "["))
@@ -222,6 +229,33 @@ def _choose_reader(text: TextIO, file_name: str, chosen: str) -> tuple[Reader, s
         case fitting:
             others = " or ".join(fitting[1:])
             return readers[fitting[0]], others and f"--format {others} reads other keys or values"
+
+
+def _split_name(path: str) -> tuple[str, str]:
+    """Return the name of a file and its extension, in lower case and without .gz."""
+    name = os.path.basename(path).lower().removesuffix(".gz")
+    return name, name.rpartition(".")[2] if "." in name else ""
+
+
+def _settings_advice(text: TextIO, path: str) -> str:
+    """Name the --format for what resembles a settings file, but lacks its extension; else ""."""
+    name, extension = _split_name(path)
+    if extension in _EXTENSIONS or extension in _UNSUPPORTED:
+        return ""
+    lines = (line for line in _filled_lines(text) if not line.startswith("#"))
+    start = next(lines, "")
+    if start.startswith(("{", "[")):  # JSON, or a section that `_choose_reader` reports
+        return ""
+    rows = islice((line for line in lines if not line.startswith(";")), HEAD_ROWS)
+    if copy := _SETTINGS_COPY.search(name):
+        format = _EXTENSIONS[copy[1]][0]
+    elif _YAML_START.match(start):
+        format = "yaml"
+    elif any(map(_SECTION.match, rows)):
+        format = "ini or toml"
+    else:
+        return ""
+    return f"it may need --format {format}"
 
 
 def _filled_lines(text: TextIO) -> Iterator[str]:

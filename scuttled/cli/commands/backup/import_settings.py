@@ -42,8 +42,13 @@ def _note_spaces(source: Source, text: str) -> None:
         source.note("the space around a name or value is part of it", text)
 
 
-def _is_quoted(value: str) -> bool:
-    return len(value) > 1 and value[0] == value[-1] and value[0] in "'\""
+def _note_marks(source: Source, value: str) -> None:
+    """Report a comment or quotes, which other formats would remove from a value."""
+    text = value.strip()
+    if re.search(r"\s[#;]", value):
+        source.note("a comment after a value is part of it", text)
+    elif len(text) > 1 and text[0] == text[-1] and text[0] in "'\"":
+        source.note("the quotes around a value are part of it", text)
 
 
 # --- YAML ---
@@ -56,6 +61,8 @@ _WORDS = {
     **dict.fromkeys(("false", "False", "FALSE"), False),
     **dict.fromkeys(("null", "Null", "NULL", "~", "")),
 }
+# PyYAML knows only the numbers of YAML 1.1, without 1e-4, 089 and 0o17.
+_NUMBER_OF_1_2 = re.compile(r"[-+]?(\.\d+|\d+(\.\d*)?)([eE][-+]?\d+)?|0o[0-7]+", re.ASCII)
 
 
 def read_yaml(source: Source) -> Iterator[Entry]:
@@ -70,7 +77,10 @@ def read_yaml(source: Source) -> Iterator[Entry]:
         document = _YamlBuilder(source, content, events).document()
     except yaml.MarkedYAMLError as error:
         problem = ", ".join(filter(None, (error.context, error.problem)))
-        _fail_at(source, content, error.problem_mark.line + 1, f"invalid YAML ({problem:.200})")
+        mark = error.problem_mark
+        if content.startswith("\t", mark.index):
+            problem = "indent with spaces, not tabs"
+        _fail_at(source, content, mark.line + 1, f"invalid YAML ({problem:.200})")
     except yaml.reader.ReaderError as error:
         number = content.count("\n", 0, max(0, content.find(chr(abs(error.character))))) + 1
         _fail_at(source, content, number, f"invalid YAML ({error.reason})")
@@ -158,7 +168,7 @@ class _YamlBuilder:
         for event in self._items():
             name = self._value(event, level, is_name=True)
             if not isinstance(name, str):
-                self._fail(event, "YAML key that is not text")
+                self._fail(event, "YAML key that is not text (put {{ templates }} in quotes)")
             value = self._value(next(self._events), level)
             if name == "<<" and getattr(event, "implicit", [False])[0]:  # without quotes
                 for other in value if isinstance(value, list) else [value]:
@@ -180,6 +190,8 @@ class _YamlBuilder:
             if text[0] in "-0123456789" and dump_json(number := read_json(text)) == text:
                 return number
         tag = self._resolver.resolve(self._yaml.ScalarNode, text, (True, False))
+        if _NUMBER_OF_1_2.fullmatch(text):
+            tag = "float"
         advice = {
             "bool": "write true or false for a boolean",
             "timestamp": "JSON has no dates",
@@ -231,13 +243,18 @@ def read_toml(source: Source) -> Iterator[Entry]:
     except RecursionError:
         raise DataError(f"TOML is {_TOO_DEEP}") from None
     except ValueError as error:
-        raise DataError(f"invalid TOML: {error!s:.200}") from None
+        problem = f"invalid TOML: {error!s:.200}"
+        if place := re.search(r"line (\d+), column \d+\)$", str(error)):  # a field since 3.14
+            _fail_at(source, content, int(place[1]), problem)
+        raise DataError(problem) from None
     return read_object(source, document)
 
 
 # --- INI ---
 
 _NO_SECTION = "\0"  # the section of the keys before the first one
+# The first = ends a name, even after a colon as in `Log:Level=Info`, unless that is `name: a=b`.
+_INI_LINE = re.compile(r"(?P<option>(?:(?!:\s)[^=])*+(?==)|[^=:]*)(?P<vi>[=:]?)(?P<value>.*)")
 
 
 def read_ini(source: Source) -> Iterator[Entry]:
@@ -248,17 +265,18 @@ def read_ini(source: Source) -> Iterator[Entry]:
         # configparser would ignore text after a section, and need quadratic time for many spaces
         # or invalid lines. Here every line matches, and `optionxform` rejects the invalid ones.
         SECTCRE = re.compile(r"\[(?P<header>[^]]+)\]\s*(?:[#;].*)?$")
-        OPTCRE = re.compile(r"(?P<option>[^=:]*)(?P<vi>[=:]?)(?P<value>.*)")
+        OPTCRE = _INI_LINE
 
         def optionxform(self, optionstr: str) -> str:
             """Check the line that was read last, and keep its name as it is."""
-            value = "".join(re.split("[=:]", str(source.current), maxsplit=1)[1:])
-            if not optionstr or not re.search("[=:]", str(source.current)):
+            line = _INI_LINE.match(str(source.current).strip())
+            if not (optionstr and line and line["vi"]) or optionstr.startswith("["):
                 source.fail("invalid INI (expected [section] or name = value)")
-            if re.search(r"\s[#;]", value):
-                source.note("a comment after a value is part of it", value.strip())
-            elif _is_quoted(value.strip()):
-                source.note("the quotes around a value are part of it", value.strip())
+            if ":" in optionstr or (line["vi"] == ":" and "=" in line["value"]):
+                source.note(f"the line has : and =, and its name ends at {line['vi']}", optionstr)
+            if line["value"].endswith("\\"):
+                source.note("a backslash does not continue the line", line[0])
+            _note_marks(source, line["value"])
             return optionstr
 
     def lines() -> Iterator[str]:
@@ -318,13 +336,25 @@ def read_properties(source: Source) -> Iterator[Entry]:
         for item in javaproperties.parse("\n".join(lines)):
             if isinstance(item, javaproperties.KeyValue):
                 pairs.append((item.key, item.value))
-                if _is_quoted(item.value):
-                    source.note("the quotes around a value are part of it", item.value)
-                _note_spaces(source, item.key)
-                _note_spaces(source, item.value)
-                if re.search(r"\\(?![tnrfu])\w", item.source.replace("\\\\", "")):
-                    source.note("a backslash is dropped, as in Java (write it as \\\\)")
+                _note_property(source, item.source.strip(), item.key, item.value)
             source.number += item.source.count("\n")
     except javaproperties.InvalidUEscapeError:
         _fail_at(source, content, source.number, "invalid \\u escape (write a backslash as \\\\)")
     return read_object(source, RepeatedNames(pairs))
+
+
+def _note_property(source: Source, line: str, key: str, value: str) -> None:
+    """Report what was probably written for sh, INI or Windows. Java accepts every line."""
+    _note_spaces(source, key)
+    _note_spaces(source, value)
+    if "\\#" not in line:
+        _note_marks(source, value)
+    if line.startswith(("[", ";", "//")):
+        source.note("read as a key, since Java has no sections or such comments", line)
+    elif re.match(r"[^\s=:\\]++[ \t]++[^=:]++=", line):
+        source.note("the name ends at the first space, as in Java", line)
+    escapes = line.replace("\\\\", "/")
+    if re.search(r"""\\[^tnrfu\s=:#!'"]""", escapes):
+        source.note("a backslash is dropped, as in Java (write it as \\\\)")
+    elif re.search(r"\b[A-Za-z]\\?:\\[tnrf]", escapes):
+        source.note("a backslash in a path is an escape, as in Java (write it as \\\\)", line)
