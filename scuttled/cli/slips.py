@@ -12,8 +12,10 @@ from scuttled.cli.context import Settings
 from scuttled.errors import UsageError
 from scuttled.util.units import counted, format_names
 
-# Word processors and chat programs turn `--` into an en dash or an em dash.
-_OPTION = re.compile(r"(--?|[\u2013\u2014]-?)[A-Za-z][\w-]*(=.*)?", re.ASCII | re.DOTALL)
+# Word processors and chat programs turn `--` into an en dash or an em dash, and typeset manuals
+# have other hyphens. A pasted word may end in a no-break space, and a line of a script in CR.
+_DASHES = r"\-\u2010-\u2014\u2212"
+_OPTION = re.compile(rf"[{_DASHES}]{{1,2}}[A-Za-z][A-Za-z0-9_.{_DASHES}]*(=.*|\s*)", re.DOTALL)
 
 
 def check_arguments(settings: Settings, arguments: Iterable[str]) -> None:

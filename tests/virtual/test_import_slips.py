@@ -125,6 +125,14 @@ def test_a_dry_run_shows_old_and_new_values_to_people(daemon, file):
     ]
 
 
+def test_a_dry_run_shows_that_a_key_keeps_the_ttl_of_its_model(daemon, file):
+    daemon.cli("model", "create", "leases", "--ttl", "1h")
+    daemon.cli("-m", "leases", "set", "a", "1")
+    command = ("-m", "leases", "import", "--dry-run", file('{"a":"2"}'))
+    shown = daemon.text(*command, env={"SCUTTLED_OUTPUT": "table"})
+    assert shown.split()[-4:] == ["1", "(TTL)", "2", "(TTL)"]
+
+
 def test_the_exit_code_tells_whether_anything_differs(daemon, file):
     check = ("--dry-run", "--exit-code", file('{"a":"1"}'))
     daemon.fails(1, "import", *check)

@@ -76,6 +76,7 @@ def test_a_dry_run_fails_like_the_write(daemon, args):
 # --- arguments that look like options ---
 
 OPTIONS = ["--force", "--dryrun", "-n", "--tll=5s", "\u2014dry-run", "\u2013force"]
+OPTIONS += ["--dry-run\r", "--dry-run\xa0", "\u2212\u2212dry\u2010run", "--log.level=debug"]
 
 
 @pytest.mark.parametrize("word", OPTIONS)
