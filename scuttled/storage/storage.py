@@ -146,8 +146,8 @@ class Storage:
         if aside:
             self._meta[_CREATED] = -1  # so that no second warning calls that file missing
             self._warnings.append(
-                f"{self.path} was replaced, as by a restore: the writes of another version of it "
-                f"were set aside in {format_names(aside[::-1])}"
+                f"{self.path} was replaced, as by a restore or a change with sqlite3: the writes "
+                f"of another version of it were set aside in {format_names(aside[::-1])}"
             )
 
     def set_aside(self, damage: Damaged, now_ms: int) -> None:
