@@ -29,6 +29,7 @@ ORDER_S = 120.0  # lifetime of an order; twice the difference that clocks may ha
 PROGRESS_S = 20.0  # interval at which a listener reports that its command still runs
 
 _NAME = re.compile(r"\w[\w.:-]{0,63}", re.ASCII)
+_COLOR = re.compile(r"\x1b(\[[\d;]*[mK]|\(B)")
 _SIGNED_PREFIX = b"scuttled order 1\0"
 _NUMBER_MAX = 2**47  # as a time in ms, it still has a date
 
@@ -68,6 +69,7 @@ class State(StrEnum):
     RUNNING = "running"
     ORDERED = "ordered"
     WAITING = "waiting"  # for its turn
+    READY = "ready"  # in a dry run
     NOT_STARTED = "not started"  # it got no order, and will get none
     SKIPPED = "skipped"  # left out by --skip-down
 
@@ -207,14 +209,17 @@ def last_run(name: str, values: Mapping[str, bytes]) -> tuple[Run, list[Result]]
                 node = one_line(node)
                 result = Result(one_line(label), node, State(state))
                 if result.state is State.WAITING:  # the run goes on, or was killed
-                    result = result.becoming(State.UNKNOWN, "no report for this run")
+                    result = result.becoming(
+                        State.UNKNOWN, "no report; it may not have had its turn"
+                    )
                 report = unpack(Report, values.get(report_key(name, node)))
                 results.append(result.reported(report, run.run) or result)
     return run, results
 
 
 def last_line(output: str) -> str:
-    return (output.strip().splitlines() or [""])[-1]
+    """Return the last line that has text, without its colours."""
+    return (_COLOR.sub("", output).strip().splitlines() or [""])[-1]
 
 
 def tally(results: Iterable[Result]) -> str:

@@ -85,7 +85,6 @@ class DeferredSignals:
         *,
         within_s: float,
         output: IO[bytes] | int | None = None,
-        errors: int | None = None,
         meanwhile: Callable[[], None] | None = None,
         is_long: Callable[[int], None] = lambda target: None,
         before_start: Callable[[], None] | None = None,
@@ -97,8 +96,7 @@ class DeferredSignals:
         it. A command that was killed by signal N has the code 128 + N, as in a shell. `output`
         receives standard output and error of the command; by default it inherits those of this
         process. `is_long` is called once if it takes longer than SLOW_COMMAND_S, with the id for
-        `kill`. `before_start` is called in the new process. `errors` receives standard error
-        instead of `output`. For `meanwhile`, see `Child.attend`.
+        `kill`. `before_start` is called in the new process. For `meanwhile`, see `Child.attend`.
 
         Raises UsageError if the command cannot be started, and TimedOut if it was ended because it
         took longer than `within_s`. 0 is no limit.
@@ -115,7 +113,7 @@ class DeferredSignals:
                 shares_terminal=_is_in_foreground(),
                 stdin=PIPE,
                 stdout=output,
-                stderr=errors or (None if output is None else STDOUT),
+                stderr=None if output is None else STDOUT,
                 env={**os.environ, **environ},
                 preexec_fn=before_start,
             )

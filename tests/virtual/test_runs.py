@@ -15,6 +15,7 @@ from scuttled.daemon.control.requests import OPERATIONS
 
 # $0 is the name of its machine, and $1 the folder of the test.
 SCRIPT = """
+trap 'exit 0' TERM
 cd "$1"; echo "$0 $(cat)" >> started
 if [ -e "$0.sh" ]; then . "./$0.sh"; fi
 """
@@ -129,6 +130,20 @@ def test_a_failure_stops_the_run_and_resume_goes_on_from_there(site, fleet):
     assert site.run("v1", "--resume") == (0, ["ok before", "ok", "ok"])
     assert problems(fleet.daemons["web2"]) == []
     assert site.run("v2", "--resume") == (0, ["ok"] * 3)
+
+
+def test_a_run_stops_at_a_machine_that_another_run_has_taken(site):
+    site.add("web1", "web2")
+    site.behave("web1", HOLD)
+    run = site.begin("v1", "--batch", "1")
+    site.wait_for_starts(1)
+    assert site.run("v2", "--to", "web2") == (0, ["ok"])
+    site.behave("web1", "")
+    assert site.end(run) == (1, ["ok", "not started"])
+
+
+def test_the_last_line_of_coloured_output_is_its_last_text():
+    assert runs.last_line("\x1b[31mError:\x1b[0m no table\n\x1b[0m\n") == "Error: no table"
 
 
 def test_a_failure_stays_a_problem_over_restarts(site):
@@ -301,7 +316,7 @@ def test_nothing_starts_unless_all_targets_are_ready(site, fleet):
     assert "ci has no listener" in site.ci.fails(1, "run", "deploy", "--to", "web1,ci")
     assert "too large" in site.ci.fails(65, "run", "deploy", "x" * 4097)
     assert "unset variable" in site.ci.fails(2, "run", "deploy", "--to", "web,")
-    assert site.run("--dry-run") == (0, ["waiting", "waiting"])
+    assert site.run("--dry-run") == (0, ["ready", "ready"])
     site.listeners["web2"].kill()
     fleet.time.sleep(1)
     assert "web2 has no listener" in site.ci.fails(1, "run", "deploy")

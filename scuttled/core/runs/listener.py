@@ -35,9 +35,11 @@ class Listener:
         """`found` is the report of the listener before this one, whose command has ended."""
         self.name = name
         self._new_ticket = new_ticket
-        state = State.INTERRUPTED if found.state == State.RUNNING else found.state
+        if found.state == State.RUNNING:
+            reason = "its listener ended first; the command may have finished"
+            found = found._replace(state=State.INTERRUPTED, output=reason)
         # The caller writes this whenever the key differs, as after an import or a drop.
-        self.report = found._replace(ticket=new_ticket(), state=state)
+        self.report = found._replace(ticket=new_ticket())
         # A refusal leaves the ticket valid, or any member could spoil the orders of others. So
         # these runs are remembered: the operator relies on the refusal, even if its cause ends.
         self._refused: set[str] = set()

@@ -111,10 +111,18 @@ class Rollout:
     """One run, from its first order to its end."""
 
     def __init__(
-        self, run: str, payload: bytes, plan: list[Result], selectors: Mapping[str, str], batch: int
+        self,
+        run: str,
+        payload: bytes,
+        plan: list[Result],
+        selectors: Mapping[str, str],
+        batch: int,
+        view: View,
     ) -> None:
+        """`view` is that from which the plan was made."""
         self.run = run
         self.results = {result.node: result for result in plan}
+        self._earlier_runs = {node: view.report(node).run for node in self.results}
         self._payload = payload
         self._selectors = selectors
         self._batch = batch
@@ -141,13 +149,22 @@ class Rollout:
         if new.state is not State.OK:
             self._stop()
 
-    def advance(self, view: View, now: Instant) -> dict[str, Order]:
-        """Return the orders to give now, by node id. Call `note_report` for all news first."""
+    def advance(self, view: View | None, now: Instant) -> dict[str, Order]:
+        """Return the orders to give now, by node id. Call `note_report` for all news first.
+
+        Without a view, as while the daemon is away, only the time limits apply.
+        """
         for node in [n for n, since_s in self._places.items() if now.mono_s - since_s >= ORDER_S]:
             self._stop()
             self._abandon(node, f"no report for {format_duration(ORDER_S)}")
         while self._queue and len(self._places) < self._batch:
             self._places[self._queue.popleft()] = now.mono_s
+        if view is None:
+            return {}
+        for node in [n for n in self._places if self.results[n].state is State.WAITING]:
+            if reason := self._outdated(view, node):
+                self._stop()
+                self.results[node] = self.results[node].becoming(State.NOT_STARTED, reason)
         orders = {}
         deadline_ms = now.wall_ms + int(ORDER_S * 1000)
         for node in self._places:
@@ -162,6 +179,13 @@ class Rollout:
             self.results[node] = result.becoming(State.ORDERED)
             self._places[node] = now.mono_s
         return orders
+
+    def _outdated(self, view: View, node: str) -> str:
+        """Return why the plan no longer holds for a machine, or "". Other obstacles may pass."""
+        if node not in view.members:
+            return "is no longer a member, or has a new id"
+        has_run = view.report(node).run not in ("", self._earlier_runs[node])
+        return "was taken by another run" if has_run or view.obstacle(node) == OPEN_ORDER else ""
 
     def give_up(self) -> None:
         """End the run without waiting for the machines that are in progress."""

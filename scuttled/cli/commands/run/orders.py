@@ -70,6 +70,8 @@ class OrderFollower:
 
     def follow(self, lock_path: str | None) -> None:
         """Take orders until the options or a signal end the command. Raises TimedOut, Exit."""
+        if problem := self._signers()[1]:
+            self._settings.say(f"scuttled: {problem}")
         outage = Outage(self._settings, self._signals)
         with (
             self._handler.alone(lock_path, self._until),
@@ -141,16 +143,16 @@ class OrderFollower:
             try:
                 self._publish(client)  # so that a later listener finds out about an interruption
                 code, failure = self._handler.execute(
-                    row, variables, output=tap.stdout, errors=tap.stderr, meanwhile=meanwhile
+                    row, variables, output=tap.writer, meanwhile=meanwhile
                 )
                 if code and (code == TimedOut.code or not tap.text().strip()):
                     tap.add_line(failure + line_ends_note(self._settings.argv))
             except ScuttledError as error:
                 code = _NOT_RUN
                 tap.add_line(f"not started: {error.message}")
-        state = State.OK
-        if code:
-            state = State.INTERRUPTED if self._signals.is_pending else State.FAILED
+        state = State.FAILED if code else State.OK
+        if self._signals.is_pending:  # a script that traps the signal may exit with 0
+            state = State.INTERRUPTED
         listener.note_progress(math.ceil((time.monotonic() - began_s) * 1000))
         listener.finish(state, code, tap.text())
         self._handled += 1
@@ -168,7 +170,9 @@ class OrderFollower:
         """Tell the daemon of this listener and its problems. Raises Refused if it has another."""
         failed = [each for each in self._listeners.values() if each.failure]
         problems = [*(each.failure for each in failed), self._signers()[1]]
-        hint = f"scuttled run {failed[0].name} --show -v" if failed else "scuttled help signers"
+        hint = "scuttled help signers"
+        if failed:  # the last run, which --show has, may have had other targets
+            hint = f"scuttled -m {MODEL} get {runs.report_key(failed[0].name, self._machine.node)}"
         try:
             answer = client.request(
                 "take_orders",

@@ -98,11 +98,14 @@ def run(
         plan = view.plan(selectors, skip_down=skip_down, done=payload if resume else None)
         refusal = _refusal(settings, name, plan, is_selected=bool(to))
         if dry_run:
+            plan = [r.becoming(State.READY) if r.state is State.WAITING else r for r in plan]
             ResultTable(settings, name, "").finish(plan, "dry run", lists_all=True)
         if refusal is not None:
             raise refusal
         if not dry_run:
-            rollout = Rollout(os.urandom(8).hex(), payload, plan, selectors, batch or len(plan))
+            rollout = Rollout(
+                os.urandom(8).hex(), payload, plan, selectors, batch or len(plan), view
+            )
             _Runner(settings, client, view, rollout, sign).run(payload, until)
 
 
@@ -155,11 +158,11 @@ def _refusal(
     if not blocked:
         return None
     obstacle = blocked[0].output
-    hint = f"scuttled run {name} --show"
+    hint = "try again when its command has ended"
     if obstacle == DOWN:
         hint = f"to leave out what is down: {settings.command_with('--skip-down')}"
     elif obstacle == NO_LISTENER:
-        hint = f"on {blocked[0].machine}: scuttled on {name} --orders -- CMD"
+        hint = "start its listener: scuttled help runs"
         if not is_selected:
             remove = join(["scuttled", "-m", MODEL, "del", runs.report_key(name, blocked[0].node)])
             hint = f"start its listener; if {blocked[0].machine} no longer needs one: {remove}"
@@ -213,6 +216,9 @@ class _Runner:
                 self._settings.say(f"scuttled: {format_names(silent)} may still start until {end}")
             if code == TEMPFAIL:
                 self._settings.advise("results may still come", f"scuttled run {view.name} --show")
+            elif any(result.state is State.FAILED for result in results):
+                message = "after a repair, --resume leaves out the machines that are ok"
+                self._settings.advise(message, f"scuttled run {view.name} --show -v")
             raise cause or Exit(code)
 
     def _record_fields(self, record: Run) -> dict[str, Any]:
@@ -240,8 +246,7 @@ class _Runner:
                 self._table.clear()
                 if not outage.pause(error, until):
                     return
-            # With an empty view nothing is ordered, but the time limits apply.
-            self._rollout.advance(View(self._view.name), _now())
+            self._rollout.advance(None, _now())
 
     def _follow(self, outage: Outage, until: float) -> None:
         client, view, rollout = self._client, self._view, self._rollout
@@ -264,7 +269,7 @@ class _Runner:
             self._signals.check()
             if time.monotonic() >= until:
                 return
-            self._give(rollout.advance(view if is_complete else View(view.name), _now()))
+            self._give(rollout.advance(view if is_complete else None, _now()))
             if rollout.is_over:
                 return
             self._table.update(rollout.results.values())

@@ -32,6 +32,7 @@ PASSPHRASE_VARIABLE = "SCUTTLED_PASSPHRASE"  # noqa: S105
 _FROM_VARIABLE = "env:"
 _BEGIN, _END = (f"-----{word} OPENSSH PRIVATE KEY-----" for word in ("BEGIN", "END"))
 _UNENCRYPTED = b"openssh-key-v1\0\0\0\0\4none"
+_IN_BASE64 = ("LS0tLS1CRUdJTi", "b3BlbnNzaC1rZXk")  # how a whole key begins, and its body
 _NEW_KEY_HINT = "for a new key: ssh-keygen -t ed25519 -f FILE"
 
 
@@ -47,7 +48,7 @@ def _read_text(path: str) -> str:
 
 def read_private_key(source: str, settings: Settings) -> Callable[[bytes], bytes]:
     """Return a function that signs. `source` is a path, - or env:NAME. No error shows the key."""
-    if "PRIVATE KEY" in source:
+    if "PRIVATE KEY" in source or source.startswith(_IN_BASE64):
         raise UsageError("--key takes a file, - or env:NAME, not the key itself")
     if not source.startswith(_FROM_VARIABLE):
         text = _read_text(source)

@@ -3,6 +3,7 @@
 import shutil
 from collections import Counter
 from collections.abc import Collection
+from time import monotonic
 
 from scuttled.api.runs import BAD, Result, State, last_line, tally
 from scuttled.cli import output
@@ -23,6 +24,7 @@ class ResultTable:
         self._fields = {"name": name, "run": run}
         self._is_live = output.is_tty() and settings.environ.get("TERM") != "dumb"
         self._drawn = ""  # the live table that is on the terminal
+        self._began_s: dict[str, float] = {}  # when each node was first seen running
         self._written: dict[str, State] = {}  # the state in the last line about each node
 
     def update(self, results: Collection[Result]) -> None:
@@ -30,6 +32,7 @@ class ResultTable:
         if self._settings.form != "table":
             self._write_changes(results)
         elif self._is_live:
+            results = [*map(self._with_time_so_far, results)]
             # Lines that have wrapped, or have left the screen, could not be replaced.
             columns, height = shutil.get_terminal_size()
             lines = self._table(results, lists_all=False).splitlines()[: max(height - 2, 0)]
@@ -37,6 +40,12 @@ class ResultTable:
             if text != self._drawn:
                 self._replace(text)
         output.flush()
+
+    def _with_time_so_far(self, result: Result) -> Result:
+        if result.state is not State.RUNNING:
+            return result
+        began_s = self._began_s.setdefault(result.node, monotonic())
+        return result._replace(ms=int(monotonic() - began_s) * 1000)
 
     def clear(self) -> None:
         """Remove the live table, so that a message can take its place."""
