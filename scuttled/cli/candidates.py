@@ -177,6 +177,21 @@ def complete_members(client: "Client", _: Settings, incomplete: str) -> "Items":
 
 
 @_from_daemon
+def complete_selectors(client: "Client", _: Settings, incomplete: str) -> "Items":
+    """Complete names and labels of members, also after a comma."""
+    before = incomplete[: incomplete.rfind(",") + 1]
+    members = client.request("members", survey=False)["members"]
+    return [item(before + t) for m in members for t in (m["name"], *m.get("labels", ())) if t]
+
+
+@_from_daemon
+def complete_orders(client: "Client", _: Settings, __: str) -> "Items":
+    """Complete the names for which a member takes orders."""
+    members = client.request("members", survey=False)["members"]
+    return [item(name) for member in members for name in member.get("orders", ())]
+
+
+@_from_daemon
 def complete_peers(client: "Client", _: Settings, __: str) -> "Items":
     """Complete joined, saved and configured peers as the user wrote them, for `part`."""
     rows = client.request("peers")["peers"]

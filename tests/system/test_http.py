@@ -219,7 +219,7 @@ def test_an_address_for_metrics_needs_no_secret_and_shows_no_keys(fleet, tmp_pat
         assert (scraped.status, b"private" in scraped.body) == (200, False)
         for name in ("alerts.yml", "dashboard.json"):
             assert http.ask("GET", f"/{name}").body == (PROMETHEUS / name).read_bytes()
-        for path in ("/", "/v1/default/private-key", "/v1/watch", "/daemon/status"):
+        for path in ("/", "/v1/default/private-key", "/v1/watch", "/daemon/status", "/runs"):
             assert http.ask("GET", path, **token).status == 403, path
         assert http.ask("GET", "/metrics", origin="http://other.example").status == 403
         assert http.put("/v1/default/private-key", "new", **token).status == 403

@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from support.browser import Browser, needs_browser
+from support.last_runs import last_runs
 from support.waiting import until
 
 pytestmark = needs_browser
@@ -115,6 +116,20 @@ def test_the_page_follows_services_and_shows_their_text_as_text(fleet, browser):
     a.set_many({"svc-drain/a": MARKUP})
     page.until(f"{cells}[3] === 'draining'")
     assert {MARKUP, machine} <= set(page.run(cells))
+    assert page.complaints() == []
+
+
+def test_the_page_follows_runs_and_shows_their_text_as_text(fleet, browser):
+    address = fleet.address("http")
+    a = fleet.daemon("a", args=["--http", address])
+    page = browser.open(f"http://{address}/")
+    a.set_many(last_runs(MARKUP), "scuttled-runs")
+    page.until("!document.querySelector('#runs').hidden")
+    cells = "[...document.querySelectorAll('#results td')].map((cell) => cell.textContent)"
+    page.until(f"{cells}[1] === '1 ok, 1 failed, 1 not started'")
+    assert page.run(cells)[3:6] == [MARKUP, MARKUP, f"web2{MARKUP}: failed (3): {MARKUP}"]
+    a.cli("model", "drop", "scuttled-runs", "--yes")
+    page.until("document.querySelector('#runs').hidden")
     assert page.complaints() == []
 
 

@@ -204,6 +204,11 @@ BEFORE = {
         reader["web1"].cli("del", "release"),
         reader.fleet.time.sleep(96),
     ),
+    ("commands", "scuttled run"): lambda reader: (
+        reader["web1"],
+        reader.serve("web2", "--labels", "web").begin("on", "deploy", "--orders", "--", "true"),
+        reader.fleet.time.sleep(5),
+    ),
     ("commands", "scuttled bench"): lambda reader: reader["db1"],
     ("library", "PYTHONPATH"): lambda reader: reader.monkeypatch.syspath_prepend(reader.home),
     ("operations", "scuttled reload"): lambda reader: (

@@ -5,6 +5,7 @@ from support.waiting import until
 
 from scuttled.cli.commands.doctor import network_checks
 from scuttled.core.membership.membership import Verdict
+from scuttled.daemon.rule_runner import RuleRunner
 
 
 @pytest.fixture(autouse=True)
@@ -133,3 +134,36 @@ def test_a_neighbour_whose_clock_is_far_behind_does_not_hide_a_death(fleet):
     w.node.members.publish_verdicts({d.node.author.node_id: verdict}, w.node.wall_ms)
     since_ms = w.node.members.verdicts[d.node.author.node_id].since_ms
     assert since_ms == pytest.approx(a.node.wall_ms, abs=60_000)
+
+
+def test_doctor_lists_the_rules_that_any_member_can_trigger(fleet, tmp_path, monkeypatch):
+    monkeypatch.setattr(RuleRunner, "configure", lambda *_: None)  # rules are real processes
+    file = tmp_path / "rules.toml"
+    file.touch()
+    a = fleet.daemon("a", args=["--config", str(file)])
+    code = a.run("doctor")[0]
+    file.write_text(r"""
+        render = [{template = "/t.j2", dest = "/out"}]
+        on = [
+            {keys = ["svc/"], run = "echo '\u007f\" a = b'"},
+            {events = ["e", "f"], run = "true"},
+            {orders = ["open"], run = "true"},
+            {orders = ["signed"], signers = "/signers", run = "true"},
+        ]
+    """)
+    a.cli("reload")
+
+    def listed(**env):
+        rows = [line.split("\t") for line in a.run("doctor", env=env)[1].splitlines()]
+        return [row[1:3] for row in rows if row[0] == "rules"]
+
+    expected = [
+        ["ok", "any member can trigger [[on]] svc/"],
+        ["ok", "any member can trigger [[on]] e f"],
+        ["ok", "any member can trigger [[render]] /out"],
+        ["warn", "any member can trigger [[on]] open: it has no signers"],
+    ]
+    assert listed() == expected
+    assert a.run("doctor")[0] == code
+    a.stop()
+    assert listed(SCUTTLED_CONFIG=str(file)) == expected

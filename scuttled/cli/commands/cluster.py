@@ -5,12 +5,13 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
 from scuttled.api.json_form import rfc3339
+from scuttled.api.labels import select
 from scuttled.api.status import AbsentRow, MachineRow, MemberRow, PeerRow, PeerState
 from scuttled.cli import output
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import POSITIVE, argument, command, option, seconds
 from scuttled.client.client import Client
-from scuttled.errors import Refused, TimedOut
+from scuttled.errors import Refused, TimedOut, did_you_mean
 from scuttled.util.units import format_duration, natural_key
 
 # SGR parameters of the colour of each state, of peers, members and comparisons.
@@ -185,22 +186,41 @@ def ping(
 
 
 @command("members")
-def members(settings: Settings) -> None:
+def members(
+    settings: Settings,
+    selectors: tuple[str, ...] = argument("[SELECTOR...]", complete="selectors"),
+) -> None:
     """Show every node of the cluster that this node knows.
+
+    A SELECTOR such as web,zone=eu chooses those with all these labels, or with this name, as `run
+    --to` does. Exits with 1 if one matches no member.
 
     STATE is self, up (linked with this node), seen (alive and linked with others), stopped (shut
     down on purpose), away (down, such as a sleeping laptop), silent (down for another reason),
     forgotten (down for so long that deletions no longer wait for it), or invited (its key may join,
     but it never did). LAG is how many of this node's updates it does not have on disk. A narrow
     terminal gets shorter ids and fewer columns. In a pipe: lines of NAME NODE STATE LAG SEEN_MS
-    LIFE ADDRESS VERSION KEY INVITED_BY REACHABLE. The last one is true once a node has dialled it
-    at its ADDRESS, which is impossible behind NAT. Unknown values are "-".
+    LIFE ADDRESS VERSION KEY INVITED_BY REACHABLE LABELS. REACHABLE is true once a node has dialled
+    it at its ADDRESS, which is impossible behind NAT. Unknown values are "-".
 
     Examples:
         scuttled members
         scuttled members -j
+        scuttled members web,zone=eu || echo 'there is none'
     """
     rows: list[MemberRow] = settings.request("members")["members"]
+    selected = select(selectors, rows)
+    nodes = {member["node"] for each in selected.values() for member in each}
+    if nodes or not selectors:
+        _show_members(settings, [row for row in rows if not selectors or row["node"] in nodes])
+    for selector, matches in selected.items():
+        if not matches:
+            known = {term for row in rows for term in (row["name"], *row.get("labels", ()))}
+            guess = "" if "," in selector else did_you_mean(selector, known)
+            raise Refused(f"no machine matches {selector!r:.80}{guess}", hint="scuttled members")
+
+
+def _show_members(settings: Settings, rows: list[MemberRow]) -> None:
     cells: Cells[MemberRow] = {
         "NAME": lambda member: member["name"] or "-",
         "NODE": lambda member: member["node"],
@@ -211,17 +231,26 @@ def members(settings: Settings) -> None:
         "VERSION": lambda member: member["version"] or "-",
         "INVITED BY": lambda member: member.get("invited_by") or "-",
     }
+    if any(member.get("labels") for member in rows):
+        cells["LABELS"] = lambda member: ",".join(member["labels"]) or "-"
     if settings.form == "table":
         rows.sort(key=_by_name)
         if not any(member.get("invited_by") for member in rows):
             cells = _narrowed(cells, rows, "INVITED BY")
         if not _fits(cells, rows):
             cells["NODE"] = lambda member: member["node"][:_SHORT_ID_CHARS]
-        cells = _narrowed(cells, rows, "INVITED BY", "VERSION")
+        cells = _narrowed(cells, rows, "INVITED BY", "VERSION", "LABELS")
+
+    def notes(member: MemberRow) -> list[str]:
+        """Return the labels if their column does not fit."""
+        labels = ", ".join(member.get("labels", ()))
+        return [f"labels: {labels}"] if labels and "LABELS" not in cells else []
+
     settings.show(
         rows,
         cells,
-        "name node state lag seen_ms life address version key invited_by reachable",
+        "name node state lag seen_ms life address version key invited_by reachable labels",
+        notes=notes,
         fields=lambda m: {**m, "seen": m["seen_ms"] and rfc3339(m["seen_ms"])},
         unknown="-",
         styles=STYLES,

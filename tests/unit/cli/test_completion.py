@@ -142,3 +142,9 @@ def test_completion_ends_in_time_if_the_answer_is_endless(daemon, tab, monkeypat
     monkeypatch.setattr(candidates, "DEADLINE_S", 0.2)
     daemon.answers["tally"] = endless
     assert tab("scuttled get k") == []
+
+
+def test_selectors_complete_also_after_a_comma(daemon, tab):
+    daemon.answers["members"] = ok(members=[{"name": "web1", "labels": ["web", "eu"]}])
+    assert tab("scuttled members w") == ["web", "web1"]
+    assert tab("scuttled members web,e") == ["web,eu"]

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.last_runs import last_runs
 from support.live_view import look
 from support.scripted_daemon import NODE, ok
 
@@ -237,5 +238,21 @@ def test_instances_with_problems_come_first_and_their_text_is_escaped(daemon):
         await view.press("7")
         text = await view.shows("7 services", "[red]\\x1b[2J", "why: HTTP\\x1b[2J", "passing")
         assert text.index("failing") < text.index("passing")
+
+    look(daemon.path, scene)
+
+
+def test_failed_runs_come_first_with_their_machines_and_their_text_is_escaped(daemon):
+    daemon.answers["status"] = ok(**STATUS)
+    daemon.answers["members"] = ok(members=[])
+    for key, value in last_runs("[red]\x1b[2J").items():
+        daemon.node.ok("set", model="scuttled-runs", key=key, kind="bytes", value=value)
+
+    async def scene(view):
+        await view.press("8")
+        text = await view.shows("1 ok, 1 failed, 1 not started", "failed (3): [red]\\x1b[2J")
+        assert text.index("deploy") < text.index("web1: unknown") < text.index("backup")
+        await view.press("enter")
+        assert "\x1b" not in text + await view.shows("Esc: back", "failed (3)")
 
     look(daemon.path, scene)

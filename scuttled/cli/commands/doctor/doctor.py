@@ -33,18 +33,19 @@ def doctor(
     Checks configuration, clock, state, disk, port, daemon, versions, names and peers, with or
     without a running daemon. The first line shows how many machines are up. Failed checks come
     last, the likeliest cause first. It takes some seconds if a machine does not answer, and exits
-    with 1 if a check fails. In a pipe: lines of CHECK STATE WORDS HINT.
+    with 1 if a check fails. It also lists the rules that any member can trigger. In a pipe:
+    lines of CHECK STATE WORDS HINT.
 
     Examples:
         scuttled doctor || echo 'something is wrong'
         scuttled doctor --peer db1:7960 || echo 'it can not be reached'
     """
     # Slow to import, and the list of commands in the help imports this module.
-    from scuttled.cli.commands.doctor import machine_checks, network_checks
+    from scuttled.cli.commands.doctor import machine_checks, network_checks, rule_checks
     from scuttled.system.systemd import Service
 
     context = machine_checks.CheckContext.of(settings, peer)
-    checks = (*machine_checks.CHECKS, *network_checks.CHECKS)
+    checks = (*machine_checks.CHECKS, *network_checks.CHECKS, *rule_checks.CHECKS)
     symptoms = in_order(symptom for check in checks for symptom in check(context))
     if service := Service.of(context.status):
         symptoms = [symptom._replace(hint=service.reword(symptom.hint)) for symptom in symptoms]

@@ -27,9 +27,11 @@ import jinja2
 import jinja2.ext
 import jinja2.nodes
 
+from scuttled.api.labels import select
 from scuttled.api.patterns import escaped
 from scuttled.api.services import check_service_name
 from scuttled.api.verbs import unpacked
+from scuttled.cli.commands.render.member_list import read_members
 from scuttled.cli.commands.render.service_feed import Answers, read_answers
 from scuttled.cli.commands.render.template_limits import LimitedProcess
 from scuttled.cli.files import input_name, read_input
@@ -38,6 +40,7 @@ from scuttled.client.client import Client
 from scuttled.core.models.registry import check_name
 from scuttled.errors import DataError, NoInput, Refused, ScuttledError, UsageError
 from scuttled.system.whole_file import is_stream
+from scuttled.util.units import natural_key
 
 TEMPLATE_BYTES_MAX = 16 << 20  # of each file
 _REQUIRED: Any = object()  # no default was given, so a missing key is an error
@@ -52,7 +55,7 @@ Reads = dict[str, set[str]]  # the patterns that a template has read, by model
 
 # Functions that release 0.2.0 lacked. Its templates may use such a name as an optional variable,
 # so it is defined only if the template calls it. Each new function belongs here.
-_LATER_FUNCTIONS = ("services", "service_names")
+_LATER_FUNCTIONS = ("services", "service_names", "members", "machine")
 
 
 class _UndefinedFunction(jinja2.StrictUndefined):
@@ -89,6 +92,8 @@ class StateTemplate:
         """The patterns that the last rendering has read, even if it failed."""
         self.service_reads: set[str] = set()
         """The services that it has read; "" stands for their names."""
+        self.known_members: list[dict[str, Any]] = []
+        """The members as they were last read; empty if the last rendering has not used them."""
         self._client: Client  # set by `render`
         self._read_services: Callable[[Client], Answers]  # set by `render`
         self._process: LimitedProcess  # set by `render`
@@ -110,6 +115,15 @@ class StateTemplate:
         self._stamps = {path: _stamp(path) for path in before}
         return self._stamps != before
 
+    def have_members_changed(self, client: Client) -> bool:
+        """Return True if the members differ from those of the last call or rendering."""
+        before = self.known_members
+        try:
+            self.known_members = read_members(client)
+        except DataError:  # the next rendering reports it
+            self.known_members = []
+        return self.known_members != before
+
     def render(self, client: Client, answers: Callable[[Client], Answers] = read_answers) -> bytes:
         """Return the current text. `answers` is called if the template uses services.
 
@@ -121,6 +135,7 @@ class StateTemplate:
         self._read_services = answers
         self.reads = {}
         self.service_reads = set()
+        self.known_members = []
         self._stamps = {}
         engine = jinja2.Environment(  # noqa: S701 (configuration files are not HTML)
             loader=jinja2.FunctionLoader(self._load),
@@ -192,6 +207,10 @@ class StateTemplate:
 
     def _fetch_services(self) -> Answers:
         return self._read_services(self._client)
+
+    def _fetch_members(self) -> list[dict[str, Any]]:
+        self.known_members = read_members(self._client)
+        return self.known_members
 
     # -- in the child
 
@@ -338,6 +357,29 @@ class StateTemplate:
     def service_names(self) -> list[str]:
         """Return the services that have an instance in any state, sorted."""
         return sorted(self._read_answers(""))
+
+    def members(self, selector: str = "") -> list[dict[str, Any]]:
+        """Return the members that a selector of `run --to` chooses, or all, sorted by name."""
+        members = self._read_members()
+        if not isinstance(selector, str):
+            raise DataError(f"invalid selector {selector!s:.80} (expected text, as in 'web,eu')")
+        try:
+            groups = [*select([selector], members).values()] if selector else [members]
+        except UsageError as error:
+            raise DataError(error.message) from None
+        nodes = {member["node"] for group in groups for member in group}
+        chosen = [member for member in members if member["node"] in nodes]
+        return deepcopy(sorted(chosen, key=lambda each: (natural_key(each["name"]), each["node"])))
+
+    def machine(self) -> dict[str, Any]:
+        """Return this machine, as `members` has it."""
+        return dict(deepcopy(self._read_members()[0]))
+
+    def _read_members(self) -> Any:
+        if not self.known_members:
+            self.known_members = self._ask(self._fetch_members)
+            self._process.count_keys(len(self.known_members))
+        return self.known_members
 
     def _read_answers(self, name: str) -> Answers:
         self.service_reads.add(name)

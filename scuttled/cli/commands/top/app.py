@@ -5,7 +5,7 @@
     web1 (2cc0909d272e8821)  degraded, 1 problem
     members 3  keys 1,204  up 3h 12m
     in 0.0/s ▁▁▁▁▁▁▁▁▁  out 12.1/s ▁▂▅▇▇▇▇▇▇  writers 12.0/s ▁▂▅▇▇▇▇▇▇
-    1 members  2 models  3 keys  4 changes  5 logs  6 flow  7 services
+    1 members  2 models  3 keys  4 changes  5 logs  6 flow  7 services  8 runs
     NAME ...
 
 The lists are in `lists`. Only those on the screen request their data. The app builds all lines,
@@ -57,6 +57,7 @@ from scuttled.cli.commands.top.lists import (
     Logs,
     Members,
     Models,
+    Runs,
     Services,
     TopList,
     TopRow,
@@ -93,7 +94,7 @@ _URGENCY_STYLES = {
 
 # Keys with their action, and what `?` shows: their names, and what they do.
 ACTIONS = (
-    ("tab", "switch", "1 to 7, Tab", "show another list; Tab: switch between two lists"),
+    ("tab", "switch", "1 to 8, Tab", "show another list; Tab: switch between two lists"),
     (
         "enter,right",
         "open",
@@ -268,7 +269,7 @@ class TopApp(App[int]):
     Input { display: none; height: 1; border: none; padding: 0; background: ansi_default; }
     """
     BINDINGS = [  # noqa: RUF012 - textual's own way
-        *((str(number), f"show({number})") for number in range(1, 8)),
+        *((str(number), f"show({number})") for number in range(1, 9)),
         *MOVES,
         *(Binding(keys, action, priority=keys == "tab") for keys, action, _, _ in ACTIONS),
         Binding("ctrl+c", f"end({INTERRUPTED})", priority=True),
@@ -290,6 +291,7 @@ class TopApp(App[int]):
         self._logs = Logs(feed)
         self._flow = Flow(feed)
         self._services = Services(feed)
+        self._runs = Runs(feed)
         self._main: TopList = self._members
         self._second: TopList = self._changes  # shown on a tall terminal only
         self._active: TopList = self._main  # the one of these two that has the focus
@@ -299,7 +301,7 @@ class TopApp(App[int]):
     def _lists(self) -> tuple[TopList, ...]:
         """All lists, in the order of their numbers."""
         data = (self._models, self._keys, self._changes)
-        return self._members, *data, self._logs, self._flow, self._services
+        return self._members, *data, self._logs, self._flow, self._services, self._runs
 
     def compose(self) -> ComposeResult:
         yield self._canvas

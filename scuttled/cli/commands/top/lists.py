@@ -18,10 +18,12 @@ from math import inf
 from typing import Any, NamedTuple, cast
 
 from scuttled.aio import Client
+from scuttled.api import runs
 from scuttled.api.json_form import parse_json, revision
 from scuttled.api.patterns import escaped
 from scuttled.api.protocol import Fields
 from scuttled.api.rows import ChangeRow, CountRow, LogRow
+from scuttled.api.run_summary import RunSummary, summaries
 from scuttled.api.services import Instance, Listing, State
 from scuttled.api.status import MemberRow, PeerRow, PeerState, ProblemRow, StatusFields
 from scuttled.cli.commands import cluster, services
@@ -36,6 +38,12 @@ Facts = list[tuple[str, str]]  # labels with their texts, which are neither cut 
 
 _RETRY_S = 0.5  # pause after an error
 _SILENT_S = 2.0  # an answer that is later than this is reported as missing
+
+# Counting many keys and reading large values is work for the daemon. So the pause before the next
+# count, or the next read of the visible values, is a multiple of the time that the last one took.
+_PAUSE_FACTOR = 20
+_COUNT_PAUSE_S_MAX = 60.0
+_READ_PAUSE_S_MAX = 5.0
 
 
 class Feed:
@@ -176,6 +184,15 @@ class TopList:
         else:
             self.last_error = ""
         self.feed.changed.set()
+
+    async def _run_paced(self, work: Awaitable[None], max_s: float) -> float:
+        """Await `work`, and return how long to wait before it is repeated, in seconds."""
+        began_s = time.monotonic()
+        async with self.catching_errors():
+            await work
+            took_s = time.monotonic() - began_s
+            return max(self.feed.interval_s, min(_PAUSE_FACTOR * took_s, max_s))
+        return _RETRY_S
 
     def rewind(self, cursor_name: str = "") -> None:
         """Drop the rows. The cursor goes to the new row called `cursor_name`, or to the first."""
@@ -414,6 +431,44 @@ class Services(TopList):
             )
 
 
+_RUN_URGENCY = {"failed": Urgency.ERROR, "incomplete": Urgency.WARNING, "ok": Urgency.OK}
+
+
+class Runs(TopList):
+    """The last run of each name, with the machines that need attention."""
+
+    title = "runs"
+    header = ("RUN", "MACHINES", "AGE", "BY", "PAYLOAD")
+    narrow_columns = 5
+    is_loaded = False
+    last_runs: Sequence[RunSummary] = ()
+
+    async def follow(self) -> None:
+        while True:
+            pause_s = await self._run_paced(self._load(), _READ_PAUSE_S_MAX)
+            await asyncio.sleep(pause_s)
+
+    async def _load(self) -> None:
+        parts = []
+        stream = self.feed.streams.stream("list", model=runs.MODEL, values=True)
+        with closing(stream), suppress(Refused):  # the model does not exist
+            parts = [rows async for rows in stream]
+        self.last_runs, self.is_loaded = summaries(parts), True
+
+    def read(self) -> Iterable[TopRow]:
+        for run in self.last_runs:
+            age_s = max(time.time() - run.began_ms / 1000, 0)
+            cells = (run.name, run.tally, format_duration(age_s), run.by, run.payload)
+            notes = tuple((result.machine, _outcome(result)) for result in run.attention)
+            yield TopRow(run.name, cells, {2: age_s}, _RUN_URGENCY[run.state], notes)
+
+
+def _outcome(result: runs.Result) -> str:
+    """Return `failed (3): no such table`."""
+    state = f"{result.state} ({result.code})" if result.code else result.state
+    return ": ".join(filter(None, (state, runs.last_line(result.output))))
+
+
 # --- models and keys ---
 
 
@@ -438,12 +493,6 @@ NAMES_MAX = 2000  # names that are shown of one level of keys
 _VALUE_BYTES_KEPT = 4096  # of a value in a list; the details request the whole value
 _CELL_BYTES = 1000  # most bytes of a value in a cell; no terminal is wider
 _HEX_BYTES = 16  # bytes in a line of hexadecimal
-
-# Counting many keys and reading large values is work for the daemon. So the pause before the next
-# count, or the next read of the visible values, is a multiple of the time that the last one took.
-_PAUSE_FACTOR = 20
-_COUNT_PAUSE_S_MAX = 60.0
-_READ_PAUSE_S_MAX = 5.0
 
 
 class Keys(TopList):
@@ -524,15 +573,6 @@ class Keys(TopList):
                 self._has_unread.clear()
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._has_unread.wait(), pause_s)
-
-    async def _run_paced(self, work: Awaitable[None], max_s: float) -> float:
-        """Await `work`, and return how long to wait before it is repeated, in seconds."""
-        began_s = time.monotonic()
-        async with self.catching_errors():
-            await work
-            took_s = time.monotonic() - began_s
-            return max(self.feed.interval_s, min(_PAUSE_FACTOR * took_s, max_s))
-        return _RETRY_S
 
     async def _count(self) -> None:
         """Count the keys in each group. The first time, names are shown as they arrive."""

@@ -34,7 +34,7 @@ def top(
 
     Shows one list at a time, and two on a tall terminal: members (red ones first, with the reason
     if this node dials them), models, keys by folder, changes as they arrive, the daemon's log, flow
-    control, and services. Press ? for help. Only what is on the screen is requested from the
+    control, services, and runs. Press ? for help. Only what is on the screen is requested from the
     daemon. If it restarts, `top` waits for it. Requires the extra `tui`.
 
     In a pipe, with -n or -j, or if TERM is dumb, it prints one line per interval. In a pipe: lines

@@ -1,9 +1,10 @@
-// Polls the status, members and services of the daemon, and reads the changes of one model as a stream.
+// Polls the status, members, services and runs of the daemon, and reads the changes of one model as a stream.
 // A hidden page does neither, because a browser has few connections for all its tabs.
 
 import * as cluster from "./cluster.js";
 import { byId, htmlElement, setAttrs, setClass, setText, syncChildren, throttle } from "./dom.js";
 import * as keys from "./keys.js";
+import * as runs from "./runs.js";
 import * as services from "./services.js";
 import * as tail from "./tail.js";
 import { age, count, escaped, plural, size } from "./words.js";
@@ -11,6 +12,8 @@ import { age, count, escaped, plural, size } from "./words.js";
 const POLL_MS = 500; // between two requests
 const POLL_MS_PER_NODE = 5; // if that is longer: a large cluster is polled less often
 const POLL_MS_PER_INSTANCE = 2; // the same for the list of services
+const RUNS_PAUSE_FACTOR = 20; // the same for runs, as a multiple of the time of their request
+const RUNS_PAUSE_MS_MAX = 30000;
 const DRAW_MS = 200;
 const QUERY_CHARS_MAX = 4000; // proxies limit the length of a URL
 const FIND_MS = 500; // pause while the user types
@@ -18,7 +21,7 @@ const FIND_MS = 500; // pause while the user types
 // A proxy may serve the page below a path. Credentials before the host are left out, because fetch
 // rejects URLs that contain them.
 const baseUrl = location.origin + location.pathname.replace(/[^/]*$/, "");
-const known = { status: null, members: null, services: null };
+const known = { status: null, members: null, services: null, runs: null };
 let answered = Date.now();
 let source = null;
 let cursor = ""; // position in the stream of the chosen model
@@ -30,6 +33,7 @@ let prefix = ""; // prefix of the requested keys, if the model has too many
 
 async function poll(what, path = `daemon/${what}`) {
   for (;;) {
+    const began = performance.now();
     if (!document.hidden) {
       try {
         const answer = await fetch(baseUrl + path, { signal: AbortSignal.timeout(5000) });
@@ -41,11 +45,13 @@ async function poll(what, path = `daemon/${what}`) {
         // the header shows that the daemon does not answer
       }
       if (what === "services") services.show(known.services?.instances ?? []);
+      else if (what === "runs") runs.show(known.runs?.runs ?? []);
       else showDaemon();
     }
     const nodes = known.members?.members.length ?? 0;
     const instances = known[what]?.instances?.length ?? 0;
-    const pause = Math.max(POLL_MS, POLL_MS_PER_NODE * nodes, POLL_MS_PER_INSTANCE * instances);
+    const paced = what === "runs" ? Math.min(RUNS_PAUSE_FACTOR * (performance.now() - began), RUNS_PAUSE_MS_MAX) : 0;
+    const pause = Math.max(POLL_MS, POLL_MS_PER_NODE * nodes, POLL_MS_PER_INSTANCE * instances, paced);
     await new Promise((wake) => setTimeout(wake, pause));
   }
 }
@@ -201,3 +207,4 @@ setInterval(draw, 1000); // ages
 poll("status");
 poll("members");
 poll("services", "services");
+poll("runs", "runs");

@@ -220,3 +220,19 @@ def test_nodes_that_count_the_same_members_and_lives_have_equal_rosters():
     assert members.roster(WALL) != rosters[0]
     mark_down(members, 3, since_ms=WALL - ME.forget_after_ms)
     assert members.roster(WALL) not in rosters
+
+
+@pytest.mark.parametrize(
+    ("words", "kept"),
+    [
+        ("web", ()),
+        ({"web": 1}, ()),
+        ([1, None, ["a"], "", "a,b", "a\n", "\x1b[2J", "\ud800", "x" * 129, "web"], ("web",)),
+    ],
+)
+def test_invalid_labels_and_orders_of_a_peer_are_left_out(words, kept):
+    members = some_members()
+    row = json.loads(facts("n2")) | {"labels": words, "orders": words}
+    receive_row(members, row_key(), json.dumps(row).encode())
+    member = members.known[node_id(2)]
+    assert member.labels == member.orders == kept

@@ -11,6 +11,7 @@ from urllib.parse import quote
 import h11
 import pytest
 import trio
+from support.last_runs import last_runs
 from support.pki import certificate
 from support.scenes import a_door
 from support.sockets import Member, on_sockets, serve, socket_pair
@@ -385,3 +386,21 @@ async def test_over_tls_an_answer_without_a_length_ends_with_close_notify(tmp_pa
             answer = b"".join([bytes(piece) async for piece in client])
         assert answer.startswith(b"HTTP/1.1 200")
         assert b"content-length" not in answer
+
+
+async def test_runs_are_listed_with_the_fields_of_the_openapi_document():
+    async with site() as ask:
+        assert json.loads((await ask("GET", "/runs")).body) == {"v": 1, "runs": []}
+        for key, value in last_runs("x").items():
+            await ask(
+                "PUT", f"/v1/scuttled-runs/{quote(key)}", value, **{"content-type": app.BYTES}
+            )
+        found = json.loads((await ask("GET", "/runs")).body)["runs"]
+    assert [(r["name"], r["state"], [m["machine"] for m in r["attention"]]) for r in found] == [
+        ("backup", "ok", []),
+        ("clean", "incomplete", ["web1"]),
+        ("deploy", "failed", ["web2x"]),
+    ]
+    schema = json.loads(app.FILES["openapi.json"])["components"]["schemas"]["Run"]
+    assert [*found[2]] == schema["required"]
+    assert [*found[2]["attention"][0]] == schema["properties"]["attention"]["items"]["required"]
