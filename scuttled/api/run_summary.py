@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from scuttled.api.rows import latest
 from scuttled.api.runs import BAD, GOOD, Result, State, is_name, last_run, tally
+from scuttled.api.status import MemberRow
 
 
 class RunSummary(NamedTuple):
@@ -18,12 +19,12 @@ class RunSummary(NamedTuple):
     attention: list[Result]  # the machines that need it, failures first
 
 
-def summaries(parts: Iterable[list[list[Any]]]) -> list[RunSummary]:
+def summaries(parts: Iterable[list[list[Any]]], members: list[MemberRow]) -> list[RunSummary]:
     """Return the last runs, sorted by name. `parts` are those of a `list` of their model."""
     values = {row.key: row.value or b"" for row in latest(parts)}
     found = []
     for name in filter(is_name, values):
-        run, results = last_run(name, values)
+        run, results = last_run(name, values, members)
         if not results:
             continue
         failed = [each for each in results if each.state in BAD]

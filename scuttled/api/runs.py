@@ -17,6 +17,7 @@ from enum import StrEnum
 from hashlib import sha256
 from typing import Any, NamedTuple, TypeVar
 
+from scuttled.api.status import MemberRow
 from scuttled.errors import UsageError
 from scuttled.util.printable import one_line
 from scuttled.util.strict_json import read_object
@@ -196,25 +197,33 @@ class Result(NamedTuple):
         return None
 
 
-def last_run(name: str, values: Mapping[str, bytes]) -> tuple[Run, list[Result]]:
+def is_up(member: MemberRow) -> bool:
+    return member["state"] in ("self", "up", "seen")
+
+
+def last_run(
+    name: str, values: Mapping[str, bytes], members: Iterable[MemberRow]
+) -> tuple[Run, list[Result]]:
     """Return the last run of a name and its table, which is empty if there was none.
 
     `values` has the keys of the model, or those of this name.
     """
     run = unpack(Run, values.get(name))
-    results = []
+    results = {}
     for machine in run.machines if run.run else ():
         match machine:
             case [str(node), str(label), str(state)] if state in [*State]:
-                node = one_line(node)
-                result = Result(one_line(label), node, State(state))
-                if result.state is State.WAITING:  # the run goes on, or was killed
-                    result = result.becoming(
-                        State.UNKNOWN, "no report; it may not have had its turn"
-                    )
-                report = unpack(Report, values.get(report_key(name, node)))
-                results.append(result.reported(report, run.run) or result)
-    return run, results
+                results[one_line(node)] = Result(one_line(label), one_line(node), State(state))
+    listening = {each["node"] for each in members if is_up(each) and name in each.get("orders", ())}
+    for node, result in results.items():
+        report = unpack(Report, values.get(report_key(name, node)))
+        result = result.reported(report, run.run) or result
+        if result.state is State.WAITING:  # the run goes on, or was killed
+            result = result.becoming(State.UNKNOWN, "no report; it may not have had its turn")
+        elif result.state is State.RUNNING and node not in listening:
+            result = result.becoming(State.UNKNOWN, "it has started, but its listener is gone")
+        results[node] = result
+    return run, [*results.values()]
 
 
 def last_line(output: str) -> str:

@@ -259,6 +259,7 @@ def test_a_forgotten_machine_keeps_its_place(site, fleet):
     fleet.time.sleep(30)
     site.ci.cli("forget", "web1")
     assert site.end(run) == (75, ["unknown", "not started"])
+    assert site.run("--show") == (75, ["unknown", "not started"])
     web1.start()
     until(lambda: "\tok\t" in web1.run("run", "deploy", "--show")[1], "the result", LONG_S)
     assert site.started() == ["web1 v1"]

@@ -49,7 +49,7 @@ class View:
     def obstacle(self, node: str) -> str:
         """Return why a machine can't get an order now, or ""."""
         member, report = self.members.get(node), self.report(node)
-        if member is None or member["state"] not in ("self", "up", "seen"):
+        if member is None or not runs.is_up(member):
             return DOWN
         if self.name not in member["orders"]:
             return NO_LISTENER

@@ -42,10 +42,12 @@ Sign = Callable[[bytes], bytes]
 @command("run", no_batch="it waits for other machines")
 def run(
     settings: Settings,
-    name: str = argument("NAME"),
+    name: str = argument("NAME", complete="orders"),
     text: str = argument("[PAYLOAD]", default=""),
     to: tuple[str, ...] = option(
-        "--to A,B...", "Machines with all these labels, or with this name; repeatable."
+        "--to A,B...",
+        "Machines with all these labels, or with this name; repeatable.",
+        complete="selectors",
     ),
     batch: int | None = option("--batch N", "At most N machines at a time [all].", POSITIVE),
     key: str | None = option("--key FILE", "Sign with this SSH key; - is stdin, env:X a variable."),
@@ -121,7 +123,8 @@ def _read_values(client: Client, name: str) -> dict[str, bytes]:
 
 def _show(settings: Settings, name: str) -> None:
     with settings.connect() as client:
-        last, results = runs.last_run(name, _read_values(client, name))
+        members = client.request("members", survey=False)["members"]
+        last, results = runs.last_run(name, _read_values(client, name), members)
     if not results:
         raise Refused(f"this machine knows no run of {name!r}")
     began = clock_time(last.began_ms, int(time.time() * 1000)).partition(".")[0]

@@ -453,7 +453,8 @@ class Runs(TopList):
         stream = self.feed.streams.stream("list", model=runs.MODEL, values=True)
         with closing(stream), suppress(Refused):  # the model does not exist
             parts = [rows async for rows in stream]
-        self.last_runs, self.is_loaded = summaries(parts), True
+        members = (await self.feed.streams.request("members", survey=False))["members"]
+        self.last_runs, self.is_loaded = summaries(parts, members), True
 
     def read(self) -> Iterable[TopRow]:
         for run in self.last_runs:

@@ -95,4 +95,4 @@ def test_any_value_of_another_member_is_read_and_starts_nothing(fields):
     listener = start()
     data = json.dumps({"run": "r1", "ticket": listener.report.ticket, **fields}).encode()
     assert not listener.take(runs.unpack(Order, data), WEB1, SIGNERS, 0)
-    runs.last_run("deploy", {"deploy": data, "deploy/0a": data})
+    runs.last_run("deploy", {"deploy": data, "deploy/0a": data}, [])
