@@ -25,6 +25,7 @@ class HistoryRow(NamedTuple):
     old_value: bytes
     old_rev: str
     old_name: str
+    seen_ms: int  # when this node recorded the change
 
     @classmethod
     def of(cls, row: Sequence[Any]) -> "HistoryRow":

@@ -5,13 +5,15 @@ import time
 from contextlib import suppress
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
+from math import ceil
 
 from scuttled.cli.formatting import clock_time
 from scuttled.errors import UsageError
 from scuttled.util.units import parse_duration
 
 TICKS_PER_MS = 4096  # of the timestamp in a revision
-_TICKS_MAX = 2**63 - 1
+_TICKS_MAX = 2**63 - 2  # the next one is still a timestamp
+_PARTS = 10_000  # of a millisecond, in a time with seven decimals
 _FORMS = "5m, 10:00, 2026-12-24, 2026-12-24T10:00, or a time or revision from `scuttled history`"
 
 
@@ -28,6 +30,9 @@ def parse_moment(text: str) -> int:
     text = " ".join(text.split())
     if match := re.fullmatch(r"([0-9]{1,19})\.[0-9a-f]{16}\.[0-9]{1,10}", text):
         timestamp = int(match[1])
+    elif match := re.fullmatch(r"(.*:[0-9]{2}\.[0-9]{3})([0-9]{4})([-+Zz].*|)", text):
+        within = int(match[2]) * TICKS_PER_MS // _PARTS
+        timestamp = _parse_ms(match[1] + match[3]) * TICKS_PER_MS + within - 1
     else:
         timestamp = _parse_ms(text) * TICKS_PER_MS - 1
     return min(max(timestamp, 1), _TICKS_MAX)
@@ -51,6 +56,22 @@ def _parse_ms(text: str) -> int:
                 when -= timedelta(days=1)
             return round(when.timestamp() * 1000)
     raise UsageError(f"{text!r:.60} is not a moment: write it like {_FORMS}")
+
+
+def format_change(timestamp: int, previous: int) -> str:
+    """Return the time of a change as one word, for which `parse_moment` includes `previous`.
+
+    A writer whose clock is behind dates its change in the millisecond of the previous one. Such a
+    time has seven decimals. One that could mean another day or hour has its date and zone.
+    """
+    ms, within = divmod(timestamp, TICKS_PER_MS)
+    text, zone = clock_time(ms, now_ms()).replace(" ", "T"), ""
+    if _parse_ms(text) != ms:
+        when = datetime.fromtimestamp(ms // 1000).astimezone()
+        text, zone = f"{when:%Y-%m-%dT%H:%M:%S}.{ms % 1000:03d}", f"{when:%z}"
+    if previous // TICKS_PER_MS == ms and ":" in text:
+        text += f"{ceil(within * _PARTS / TICKS_PER_MS):04d}"
+    return text + zone
 
 
 def format_moment(timestamp: int) -> str:

@@ -2,7 +2,9 @@
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 
+from scuttled.api.patterns import prefix_of
 from scuttled.cli import output
 from scuttled.cli.context import Settings, join, with_program_path
 from scuttled.errors import Refused, UsageError
@@ -16,17 +18,30 @@ def _present(settings: Settings, model: str) -> tuple[str, str]:
         return "", error.message
     except UsageError:
         return "", "the daemon runs an older release"
-    return ("", answer["failure"]) if answer["failure"] else (answer["rev"], "")
+    if answer["failure"]:
+        return "", answer["failure"]
+    with suppress(Refused):  # the model does not exist yet
+        if settings.request("model_info", model=model)["ttl_ms"]:
+            return "", f"the keys of {model} have a TTL, and are not recorded"
+    return answer["rev"], ""
 
 
 def warn_if_final(settings: Settings, model: str) -> None:
     """Say if `undo` could not bring back the keys of a model. Call this before the question."""
     _, reason = _present(settings, model)
-    models = {row["name"] for row in settings.request("model_list")["models"]}
-    if not reason and model in models and settings.request("model_info", model=model)["ttl_ms"]:
-        reason = f"the keys of {model} have a TTL, and are not recorded"
     if reason:
         output.say(f"scuttled: this can't be undone: {reason}")
+
+
+def _pasteable(pattern: str) -> str:
+    """Return a pattern that is no option, with `?` for each byte that a terminal can't show."""
+    if not pattern.isprintable():
+        pattern += "*" if prefix_of(pattern) else ""
+        pattern = "".join(
+            char if char.isprintable() else "?" * len(char.encode("utf-8", "replace"))
+            for char in pattern
+        )
+    return re.sub("^-", r"\\-", pattern)
 
 
 def undo_offer(settings: Settings, model: str, patterns: Sequence[str], mode: str) -> str:
@@ -39,6 +54,6 @@ def undo_offer(settings: Settings, model: str, patterns: Sequence[str], mode: st
         return ""
     words = ["scuttled", *(["--socket", settings.socket] if settings.socket else [])]
     words += ["-m", model] if settings.named_model or model != "default" else []
-    keys = [re.sub("^-", r"\\-", pattern) for pattern in patterns] if all(patterns) else []
+    keys = [*map(_pasteable, patterns)] if all(patterns) else []
     words += ["undo", *keys, "--to", rev, *(["--mode", mode] if mode != "merge" else [])]
     return f"to undo: {with_program_path(join(words))}"

@@ -36,7 +36,7 @@ from scuttled.core.replica.change import (
 from scuttled.core.replica.checkpoint import Batch, Updates
 from scuttled.core.replica.update import STAMP_BYTES, TICKS_PER_MS, Source, stamp, timestamp_of
 from scuttled.errors import StorageError, TimedOut
-from scuttled.storage.errors import Damaged, DiskError, disk_errors
+from scuttled.storage.errors import Damaged, DiskError, Locked, disk_errors
 from scuttled.storage.history_file import (
     FILE,
     ROW_BYTES,
@@ -46,7 +46,7 @@ from scuttled.storage.history_file import (
     Query,
     Row,
     make_row,
-    row_bytes,
+    rows_bytes,
 )
 from scuttled.storage.storage import Storage
 from scuttled.system.environment import Environment
@@ -54,6 +54,7 @@ from scuttled.system.environment import Environment
 T = TypeVar("T")
 
 FLUSH_S = 10.0  # how long a reader waits until the latest replacements are taken
+_POLL_S = 0.02
 STALLED_S = 3.0  # without a round of the database for this long, pending entries are limited
 FREE_BYTES_MIN = 100_000_000  # left to users' writes; on a small volume it is a tenth
 
@@ -191,33 +192,52 @@ class History:
             self.failure = None
         except DiskError as error:
             self.failure = error
-            ends = (row[3] for of_model in rows.values() for row in of_model)
-            self._note_lost(timestamp_of(max(ends, default=b"")))
+            if ends := [row[3] for of_model in rows.values() for row in of_model]:
+                self._note_lost(timestamp_of(max(ends)))
+            with suppress(DiskError):  # the failure is reported already
+                if self.keep_ms and not isinstance(error, Locked):  # it would wait again
+                    self._maintain()
         self._has_damaged = os.path.exists(self._damaged_path)
 
     def _write(self, rows: dict[str, list[Row]]) -> None:
-        path, now_ms = self._file.path, self._now_ms()
+        path = self._file.path
         if not self.keep_ms:
             with disk_errors(path, "can't delete"):
                 for old in (path, path.with_name(f"{FILE}-journal"), self._damaged_path):
                     old.unlink(missing_ok=True)
-            self._oldest_ms = inf
+            self._oldest_ms, self._lost_ms = inf, 0
             return
-        if size := sum(row_bytes(row) for of_model in rows.values() for row in of_model):
-            self._oldest_ms = self._oldest_ms and min(self._oldest_ms, now_ms)
-        if size or self._lost_ms:
-            with disk_errors(path, "can't write"):
-                disk = shutil.disk_usage(path.parent)
-            # The rollback journal may need as much again.
-            if disk.free - 2 * min(size, self.max_bytes) < min(disk.total // 10, FREE_BYTES_MIN):
-                hint = f"df -h {quote(str(path.parent))}"
-                raise DiskError("can't write", path, "the disk is nearly full", hint)
-        if size or self._lost_ms or (self._oldest_ms is None and path.exists()):
-            lost_ms = self._lost_ms
-            self._file.add(rows, now_ms, self.max_bytes, lost_ms)
-            if self._lost_ms == lost_ms:
+        size = sum(map(rows_bytes, rows.values()))
+        if size or self.failure:
+            self._check_space(size)
+            self._oldest_ms = self._oldest_ms and min(self._oldest_ms, self._now_ms())
+            self._add(rows)
+        self._maintain()
+
+    def _check_space(self, size: int = 0) -> None:
+        """Raise DiskError unless rows of that size leave enough space for users' writes."""
+        path = self._file.path
+        with disk_errors(path, "can't write"):
+            disk = shutil.disk_usage(path.parent)
+        # The rollback journal may need as much again.
+        if disk.free - 2 * min(size, self.max_bytes) < min(disk.total // 10, FREE_BYTES_MIN):
+            hint = f"df -h {quote(str(path.parent))}"
+            raise DiskError("can't write", path, "the disk is nearly full", hint)
+
+    def _add(self, rows: dict[str, list[Row]]) -> None:
+        # After a start the trusted time is that of the stop. Rows of that date may expire at once.
+        now_ms = self._node.author.hlc.peek(self._now_ms()) // TICKS_PER_MS
+        self._file.add(rows, now_ms, self.max_bytes)
+
+    def _maintain(self) -> None:
+        """Record a gap, so that it is still known after a restart, and apply the limits."""
+        now_ms = self._now_ms()
+        if lost_ms := self._lost_ms:
+            self._file.note_lost(now_ms, lost_ms)
+            if self._lost_ms == lost_ms:  # else the event loop has raised it meanwhile
                 self._lost_ms = 0
-        if self._is_expiry_due():
+        if self._is_expiry_due() and self._file.can_rewrite():
+            self._add({})  # the size limit may have been lowered
             self._oldest_ms = self._file.expire(now_ms, now_ms - self.keep_ms) or inf
 
     def _note_lost(self, timestamp: int) -> None:
@@ -242,6 +262,16 @@ class History:
 
     # --- requests ---
 
+    async def obstacle(self) -> str:
+        """Return why a value that is replaced now would not be recorded, or ""."""
+        if self.failure:
+            return self.failure.fault
+        try:
+            await self._environment.run_blocking(self._check_space)
+        except DiskError as error:
+            return error.fault
+        return ""
+
     async def read(self, query: Query) -> Page:
         """Return rows, those of the latest writes included. Raises TimedOut, StorageError."""
         if not query.before:
@@ -258,6 +288,7 @@ class History:
             return self._file.erase(self._now_ms(), model, pattern, match)
 
         await self._flush(model)
+        await self._wait_for_database(model)
         return await self._use_file(erase)
 
     async def _flush(self, name: str) -> None:
@@ -269,6 +300,18 @@ class History:
                 await self._was_taken.wait()
             if waiting.cancelled_caught:
                 raise TimedOut("the history lacks the latest writes: the disk is busy")
+
+    async def _wait_for_database(self, name: str) -> None:
+        """Wait until a start would not record a model's replacements again, from the journal."""
+        if (model := self._node.durability.models.get(name)) is None:
+            return
+        end = model.log.end
+        self._wake()
+        with trio.move_on_after(FLUSH_S):
+            while model.log.storage.in_database.end < end:  # noqa: ASYNC110 - rare and brief
+                await trio.sleep(_POLL_S)
+            return
+        raise TimedOut("nothing erased: the database is busy or fails", hint="scuttled status")
 
     async def _use_file(self, work: Callable[[], T]) -> T:
         def use() -> T:

@@ -2,7 +2,8 @@
 
 A row is an interval between two ranks: that of the value (`version`), and that of the update which
 replaced it (`successor`). A rank is a timestamp and a source, as 20 bytes that sort correctly. Rows
-do not depend on each other, so a missing one leaves a gap and never yields another value.
+do not depend on each other, so a missing one leaves a gap and never yields another value. A key has
+one row for each successor. A version can have two, since a restored database brings it back.
 
 Ids are in the order of recording, and the lowest are evicted first. `meta.since_ms` rises above the
 end of each row that was evicted or lost, except for those beyond VERSIONS_MAX.
@@ -14,17 +15,17 @@ that was removed or replaced meanwhile needs no special case.
 # ruff: noqa: S608 - the statements are made of our own text
 
 import os
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 from zlib import crc32
 
 from scuttled.api.patterns import Pattern
 from scuttled.core.replica.update import TICKS_PER_MS, stamp, timestamp_of
-from scuttled.storage.errors import DiskError, check_intact, corrupt_rows, disk_errors
+from scuttled.storage.errors import DiskError, Full, check_intact, corrupt_rows, disk_errors
 
 FILE = "history.db"
 FORMAT = 1
@@ -44,7 +45,7 @@ _SCHEMA = f"""
         id INTEGER PRIMARY KEY, model TEXT, seen_ms INTEGER,
         key BLOB, version BLOB, change BLOB, successor BLOB, how TEXT, crc INTEGER
     );
-    CREATE UNIQUE INDEX by_key ON versions(model, key, version);
+    CREATE UNIQUE INDEX by_key ON versions(model, key, successor);
     PRAGMA user_version = {FORMAT};
 """
 _SHRINK = "PRAGMA incremental_vacuum"  # as a script, or it would free only one page
@@ -58,9 +59,9 @@ def make_row(key: bytes, version: bytes, change: bytes, successor: bytes, how: s
     return key, version, change, successor, how, crc32(change, crc32(version + successor + key))
 
 
-def row_bytes(row: Row) -> int:
-    """Return about how much space a row takes in the file."""
-    return ROW_BYTES + 2 * len(row[0]) + len(row[2])
+def rows_bytes(rows: Sequence[Row]) -> int:
+    """Return about how much space rows take in the file."""
+    return ROW_BYTES * len(rows) + sum(2 * len(row[0]) + len(row[2]) for row in rows)
 
 
 class Version(NamedTuple):
@@ -73,6 +74,7 @@ class Version(NamedTuple):
     successor: bytes
     how: str  # set, del, drop, or merge: a merge with a whole state has removed it
     next_change: bytes | None  # that of the successor, if it has a row
+    seen_ms: int  # when it was recorded
 
 
 class Query(NamedTuple):
@@ -122,33 +124,45 @@ class HistoryFile:
 
     # --- writing ---
 
-    def add(
-        self, rows: Mapping[str, Sequence[Row]], now_ms: int, max_bytes: int, lost_ms: int
-    ) -> None:
-        """Add rows by model, oldest first, in one transaction. A version is added only once.
+    def can_rewrite(self) -> bool:
+        """True if the disk has room for the rollback journal that removing many rows needs."""
+        with disk_errors(self.path, "can't write"):
+            size = self.path.stat().st_size if self.path.exists() else 0
+            return shutil.disk_usage(self.path.parent).free > 1.1 * size
 
-        `lost_ms` is the latest end of a row that could not be added, or 0.
+    def note_lost(self, now_ms: int, until_ms: int) -> None:
+        """Record that rows which end up to that time are missing. This needs hardly any space."""
+        with self._open("can't write", now_ms) as db:
+            _note_incomplete(db, until_ms)
+
+    def add(self, rows: Mapping[str, Sequence[Row]], now_ms: int, max_bytes: int) -> None:
+        """Add rows by model, oldest first, in one transaction. A change is added only once.
+
+        No update of the node is dated after `now_ms`. A later `since_ms` is of a wrong clock.
         """
         with self._open("can't write", now_ms) as db:
             db.execute("BEGIN IMMEDIATE")
-            _note_incomplete(db, lost_ms)
+            db.execute("UPDATE meta SET since_ms = ?1 WHERE since_ms > ?1", (now_ms + 1,))
             unchecked = 0
             for model, part in _in_parts(rows):
-                first = _scalar(db, "SELECT coalesce(max(id), 0) + 1 FROM versions")
-                values = ", ".join(["(?, ?, ?, ?, ?, ?)"] * len(part))
-                db.execute(
-                    f"INSERT OR IGNORE INTO versions(model, seen_ms, {_COLUMNS}) "
-                    f"SELECT ?, ?, * FROM (VALUES {values})",
-                    [model, now_ms, *chain.from_iterable(part)],
-                )
+                values: list[object] = [model, now_ms]
+                blob = bytearray  # for each `bytes`, sqlite3 would first look for an adapter
+                for key, version, change, successor, how, crc in part:
+                    values += blob(key), blob(version), blob(change), blob(successor), how, crc
+                count = db.execute(
+                    f"INSERT OR IGNORE INTO versions(model, seen_ms, {_COLUMNS}) VALUES "
+                    + ", ".join(["(?1, ?2, ?, ?, ?, ?, ?, ?)"] * len(part)),
+                    values,
+                ).rowcount
                 db.execute(
                     "DELETE FROM versions WHERE id IN (SELECT old.id FROM versions new "
                     "CROSS JOIN versions old ON old.model = new.model AND old.key = new.key "
-                    "AND old.version <= (SELECT version FROM versions WHERE model = new.model "
-                    "AND key = new.key ORDER BY version DESC LIMIT 1 OFFSET ?) WHERE new.id >= ?)",
-                    (VERSIONS_MAX, first),
+                    "AND old.successor <= (SELECT successor FROM versions WHERE model = new.model "
+                    "AND key = new.key ORDER BY successor DESC LIMIT 1 OFFSET ?) "
+                    "WHERE new.id > (SELECT max(id) FROM versions) - ?)",
+                    (VERSIONS_MAX, count),
                 )
-                unchecked += sum(map(row_bytes, part))
+                unchecked += rows_bytes(part)
                 if unchecked > max_bytes // 20:
                     _make_fit(db, max_bytes)
                     unchecked = 0
@@ -173,6 +187,8 @@ class HistoryFile:
         self, now_ms: int, model: str, pattern: Pattern, match: Callable[[bytes], object]
     ) -> int:
         """Remove the rows of the keys for which `match` is true, without a trace. Counts them."""
+        if not self.can_rewrite():
+            raise Full(self.path, "can't erase values in")
         with self._open("can't write", now_ms) as db:
             db.create_function("matches", 1, lambda key: bool(match(key)))
             condition, values = _selection(model, pattern)
@@ -188,11 +204,13 @@ class HistoryFile:
         condition += " AND v.id < ? AND v.successor >= ?"
         values += [query.before or 2**63 - 1, stamp(query.since_ms * TICKS_PER_MS)]
         if query.at:
-            # A restamp can leave an interval that reaches over later ones. These count instead.
+            # A restamp can leave an interval that reaches over later ones. These count instead,
+            # except for the second row of a version, which reaches over earlier ones itself.
+            of_key = "INDEXED BY by_key WHERE model = v.model AND key = v.key"
             condition += (
                 " AND v.version < ? AND v.successor >= ? AND NOT EXISTS (SELECT 1 FROM versions "
-                "INDEXED BY by_key WHERE model = v.model AND key = v.key AND version < ? "
-                "AND id > v.id)"
+                f"later {of_key} AND id > v.id AND version < ? AND NOT EXISTS (SELECT 1 FROM "
+                f"versions {of_key} AND id < later.id AND version = later.version))"
             )
             values += [stamp(query.at + 1)] * 3
         # For many keys the index would have each page sort all their rows again.
@@ -202,9 +220,10 @@ class HistoryFile:
         size = 0
         with self._open("can't read", now_ms) as db:
             since_ms = _scalar(db, "SELECT since_ms FROM meta")
-            for number, *fields in db.execute(
-                f"SELECT v.id, {columns} FROM versions v {index} LEFT JOIN versions n "
-                "ON n.model = v.model AND n.key = v.key AND n.version = v.successor "
+            for number, seen_ms, *fields in db.execute(
+                f"SELECT v.id, v.seen_ms, {columns} FROM versions v {index} LEFT JOIN versions n "
+                "ON n.id = (SELECT id FROM versions WHERE model = v.model AND key = v.key "
+                "AND successor > v.successor AND version = v.successor) "
                 f"WHERE {condition} ORDER BY v.id DESC LIMIT ?",
                 [*values, query.limit + 1],
             ):
@@ -213,7 +232,7 @@ class HistoryFile:
                 row, following = fields[:6], fields[6:]
                 for found in (row, following) if following[0] else (row,):
                     check_intact(make_row(*found[:5])[5] == found[5], self.path, "a row")
-                versions.append(Version._make([number, *row[:5], following[2]]))
+                versions.append(Version._make([number, *row[:5], following[2], seen_ms]))
                 size += len(row[2]) + len(following[2] or b"")
         return Page(versions, False, since_ms)
 

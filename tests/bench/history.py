@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from statistics import median
 
-from common import LONG_S, fill, fleet, key, show, timed, value, wait
+from common import LONG_S, cpu_s, fill, fleet, key, show, timed, value, wait
 from pauses import probed
 
 ROUNDS = 12
@@ -37,9 +37,11 @@ def compare(daemons, without):
                 for what, keys in (("single overwrite", old), ("single new key", new)):
                     times = [timed(client.set, key(i), value(turn)) for i in keys]
                     took[what][name].append(median(times))
+                before_s = cpu_s(daemon.pid)
                 seconds = timed(pipelined, client, "default", turn)
                 took["pipelined overwrite"][name].append(seconds / PIPELINED)
             time.sleep(2.5)  # until it has saved everything
+            took["... its CPU time"][name].append((cpu_s(daemon.pid) - before_s) / PIPELINED)
     columns = defaultdict(dict)
     for what, times in took.items():
         ratios = sorted(a / b for a, b in zip(times["with"], times["without"], strict=True))

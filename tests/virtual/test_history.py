@@ -9,6 +9,8 @@ import pytest
 import trio
 
 from scuttled.storage import history_file
+from scuttled.storage.errors import Locked
+from scuttled.storage.storage import Storage
 
 
 def changes(daemon, *args):
@@ -27,6 +29,11 @@ def problems(daemon):
 def write(daemon, key, *values):
     for value in values:
         daemon.cli("set", key, value)
+
+
+def leave_free(monkeypatch, size):
+    usage = shutil.disk_usage("/")._replace(total=10**10, free=size)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
 
 
 def pipeline(daemon, key, count):
@@ -84,6 +91,15 @@ def test_a_long_value_of_one_key_is_a_diff_that_stays_text(daemon):
     lines = daemon.on_terminal("history", "conf", "--color", "never")[1].splitlines()
     assert lines[0].endswith("conf  set by a")
     assert lines[2:5] == [" port 80", "-host a", "+host \\x1b[2Jb"]
+
+
+@pytest.mark.parametrize(
+    "values", [("x" * 50, "x" * 50 + "\n"), (b"\xff" * 50 + b"a", b"\xff" * 50 + b"b")]
+)
+def test_a_diff_shows_a_change_in_the_last_byte(daemon, values):
+    for value in values:
+        daemon.set_many({"k": value})
+    assert "\n+" in daemon.on_terminal("history", "k", "--color", "never")[1]
 
 
 def test_a_drop_is_one_line_also_beyond_one_answer(daemon):
@@ -246,6 +262,18 @@ def test_old_values_leave_the_file_of_an_idle_daemon(fleet):
     assert problems(daemon) == []
 
 
+def test_what_a_machine_loses_after_a_long_absence_is_kept_from_its_return(fleet):
+    a, b = fleet.chain("a", "b", env={"SCUTTLED_HISTORY_KEEP": "30m"})
+    a.cli("set", "k", "1", "--wait", "all")
+    b.stop()
+    write(a, "k", "2")
+    fleet.time.sleep(2000)
+    b.start().wait("--key", "k=2")
+    fleet.time.until(lambda: not b.node.expiry.doubt_ms, 1500)
+    fleet.time.sleep(5)
+    assert changes(b) == [("k", "set", "1", "2")]
+
+
 def test_a_clock_that_jumps_ahead_evicts_nothing(fleet):
     a, _ = fleet.chain("a", "b")
     write(a, "k", "a", "b")
@@ -254,6 +282,15 @@ def test_a_clock_that_jumps_ahead_evicts_nothing(fleet):
     fleet.time.sleep(10)
     a.clock_ahead_s = 0
     assert changes(a) == [("k", "set", "a", "b")]
+
+
+def test_a_file_that_a_wrong_clock_has_dated_does_not_begin_in_the_future(daemon):
+    changes(daemon)
+    with closing(sqlite3.connect(file_of(daemon))) as db, db:
+        db.execute("UPDATE meta SET since_ms = 2 * since_ms")
+    write(daemon, "k", "a", "b")
+    since_ms = daemon.ask("history")["since_ms"]
+    assert since_ms < daemon.json("history")[0]["time_ms"] + 2000
 
 
 def test_keep_0_deletes_the_file_at_a_reload(fleet, tmp_path):
@@ -287,6 +324,24 @@ def test_an_erased_value_is_not_in_the_file_also_after_a_kill(fleet, daemon):
     assert not [p for p in path.parent.glob("history*") if b"hunter2" in p.read_bytes()]
 
 
+def test_erase_fails_while_a_start_would_record_the_value_again(fleet, daemon, monkeypatch):
+    def locked(*_):
+        raise Locked("can't write", daemon.data, "database is locked")
+
+    fleet.time.sleep(2)
+    monkeypatch.setattr(Storage, "write", locked)
+    write(daemon, "token", "hunter2", "safe")
+    assert "nothing erased" in daemon.fails(75, "history", "token", "--erase", "--yes")
+
+
+def test_erase_does_not_fill_the_disk(daemon, monkeypatch):
+    write(daemon, "k", "a", "b")
+    changes(daemon)
+    leave_free(monkeypatch, 1000)
+    assert "full" in daemon.fails(74, "history", "k", "--erase", "--yes")
+    assert len(changes(daemon)) == 1
+
+
 def test_erase_needs_a_pattern(daemon):
     write(daemon, "k", "a", "b")
     daemon.fails(2, "history", "--erase", "--yes")
@@ -305,8 +360,7 @@ def test_on_a_nearly_full_disk_writes_go_on_and_the_gap_is_unknown(fleet, daemon
     write(daemon, "k", "a", "b")
     fleet.time.sleep(2)
     with monkeypatch.context() as patch:
-        usage = shutil.disk_usage("/")._replace(free=1000)
-        patch.setattr(shutil, "disk_usage", lambda path: usage)
+        leave_free(patch, 1000)
         write(daemon, "k", "c")
         fleet.time.sleep(2)
         assert "nearly full" in problems(daemon)[0]
@@ -314,6 +368,39 @@ def test_on_a_nearly_full_disk_writes_go_on_and_the_gap_is_unknown(fleet, daemon
     assert problems(daemon) == []
     assert "no value known" in daemon.fails(1, "undo", "k")
     assert changes(daemon) == [("k", "set", "a", "?")]
+
+
+def test_on_a_nearly_full_disk_the_first_deletion_is_announced_as_final(daemon, monkeypatch):
+    write(daemon, "k", "a")
+    leave_free(monkeypatch, 10**7)
+    screen = daemon.on_terminal("del", "--prefix", "k", typed=b"y\n")[1]
+    assert "can't be undone" in screen
+    assert "to undo" not in screen
+
+
+def test_a_lost_deletion_is_a_gap_also_after_a_restart(fleet, monkeypatch):
+    daemon, _ = fleet.chain("a", "b")
+    write(daemon, "k", "a", "b")
+    fleet.time.sleep(5)
+    before = daemon.ask("history")["rev"]
+    with monkeypatch.context() as patch:
+        leave_free(patch, 10**7)
+        daemon.cli("del", "k")
+        fleet.time.until(lambda: not daemon.node.models["default"].tombstones, 600)
+        daemon.stop()
+    daemon.start()
+    assert "may lack values" in daemon.fails(1, "undo", "--to", before, "--yes")
+    assert "no earlier value" in daemon.fails(1, "undo", "k")
+
+
+def test_old_values_leave_a_nearly_full_disk(fleet, monkeypatch):
+    daemon = fleet.daemon(env={"SCUTTLED_HISTORY_KEEP": "100s"})
+    write(daemon, "k", "older-value", "b")
+    fleet.time.sleep(2)
+    leave_free(monkeypatch, 10**7)
+    write(daemon, "k", "c")
+    fleet.time.sleep(105)
+    assert b"older-value" not in file_of(daemon).read_bytes()
 
 
 def test_a_damaged_file_is_set_aside_and_reported_until_it_is_removed(fleet, daemon):

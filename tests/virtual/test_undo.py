@@ -7,6 +7,7 @@ from datetime import datetime
 
 import pytest
 
+from scuttled.cli.commands import undo
 from scuttled.cli.context import Settings
 
 
@@ -83,6 +84,33 @@ def test_a_late_machine_refuses_and_names_the_writer(fleet, app):
     assert "try it on a" in late.fails(1, "undo", "app/", "--to", "1m", "--yes")
 
 
+def test_a_machine_that_was_away_names_the_writer_and_asks(fleet):
+    a, b = fleet.chain("a", "b")
+    a.cli("set", "k", "1", "--wait", "all")
+    b.stop()
+    a.cli("set", "k", "2")
+    a.cli("set", "k", "3")
+    fleet.time.sleep(60)
+    b.start().wait("--key", "k=3")
+    assert "try it on a" in b.on_terminal("undo", "k", typed=b"n\n")[1]
+    assert b.text("get", "k") == "3"
+    a.cli("set", "k", "4", "--wait", "all")
+    assert b.on_terminal("undo", "k") == (0, "k = 3  (was 4)\n")
+
+
+def test_a_value_of_a_restored_database_is_recorded_again(fleet, app):
+    app.stop()
+    backup = (app.data / "scuttled.db").read_bytes()
+    (discarded,) = app.start().json("set", "app/db", "b")
+    app.cli("set", "app/db", "c")
+    app.stop()
+    (app.data / "scuttled.db").write_bytes(backup)
+    fleet.time.sleep(10)
+    paste(app, app.start().on_terminal("del", "--prefix", "app/", "--yes")[1])
+    assert app.text("get", "app/db") == "10.0.0.2"
+    assert app.text("undo", "app/db", "--to", discarded["rev"], "--dry-run") == "app/db\tset\tb\n"
+
+
 # --- a moment ---
 
 
@@ -144,6 +172,39 @@ def test_nothing_is_written_if_a_key_changes_during_the_question(changed, monkey
     assert "app/db" not in values(changed)
 
 
+def test_missing_keeps_a_key_that_is_set_after_the_plan(changed, monkeypatch):
+    def plan_and_write(client, *args, make_plan=undo.make_plan):
+        plan = make_plan(client, *args)
+        client.set("app/db", "newer")
+        return plan
+
+    monkeypatch.setattr(undo, "make_plan", plan_and_write)
+    changed.cli("undo", "--to", "1m", "--mode", "missing", "--yes")
+    assert changed.text("get", "app/db") == "newer"
+
+
+@pytest.mark.parametrize(
+    ("pattern", "to", "cause"),
+    [
+        ("app", "1m", "below 'app/'"),
+        ("typo/", "1m", "no earlier value"),
+        ("app/", "2999-01-01", "in the future"),
+    ],
+)
+def test_a_slip_is_no_success(changed, pattern, to, cause):
+    assert cause in changed.fails(1, "undo", pattern, "--to", to, "--yes")
+
+
+def test_the_time_of_a_writer_that_is_behind_reverts_only_its_change(fleet):
+    a, b = fleet.chain("a", "b")
+    b.clock_ahead_s = -45
+    for daemon, value in ((a, "old"), (a, "good"), (b, "bad")):
+        fleet.time.sleep(5)
+        daemon.cli("set", "k", value, "--wait", "all")
+    when = a.on_terminal("history", "k")[1].splitlines()[1].split()[0]
+    assert a.text("undo", "k", "--to", when, "--dry-run") == "k\tset\tgood\n"
+
+
 def test_an_undo_offers_its_own_undo(changed):
     before = values(changed)
     screen = changed.on_terminal("undo", "--to", "1m", "--mode", "replace", "--yes")[1]
@@ -201,6 +262,28 @@ def test_del_by_prefix_offers_an_undo_that_works(app, prefixes):
     before = values(app)
     paste(app, app.on_terminal("del", "--prefix", "--yes", "--", *prefixes)[1])
     assert values(app) == before
+
+
+@pytest.mark.parametrize("prefix", ["a\tb", "a\n/", "\u202e/"], ids=ascii)
+def test_the_offer_works_for_a_prefix_that_a_terminal_cannot_show(app, prefix):
+    app.set_many({f"{prefix}1": "v"})
+    before = values(app)
+    paste(app, app.on_terminal("del", "--prefix", prefix, "--yes")[1])
+    assert values(app) == before
+
+
+def test_the_first_offer_of_a_new_history_has_no_warning(fleet, app):
+    app.stop()
+    (app.data / "history.db").unlink()
+    app.start()
+    fleet.time.sleep(5)
+    assert "may lack" not in paste(app, app.on_terminal("del", "--prefix", "app/", "--yes")[1])
+
+
+def test_the_drop_of_leases_offers_nothing(daemon):
+    daemon.cli("model", "create", "m", "--ttl", "1h")
+    daemon.cli("-m", "m", "set", "k", "v")
+    assert "to undo" not in daemon.on_terminal("model", "drop", "m", "--yes")[1]
 
 
 def test_the_offer_works_for_a_value_of_a_writer_whose_clock_is_ahead(fleet):

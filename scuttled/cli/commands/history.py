@@ -4,8 +4,17 @@ import json
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Any, NamedTuple
+from zlib import crc32
 
-from scuttled.api.history import ROWS_MAX, WAIT_S, HistoryRow, Pages, history_fields, newest_first
+from scuttled.api.history import (
+    ROWS_MAX,
+    WAIT_S,
+    HistoryRow,
+    Pages,
+    history_fields,
+    newest_first,
+    ticks,
+)
 from scuttled.api.json_form import parse_json, revision, update_fields
 from scuttled.api.patterns import is_pattern
 from scuttled.cli import output
@@ -13,7 +22,7 @@ from scuttled.cli.context import Settings
 from scuttled.cli.declaration import POSITIVE, argument, command, option
 from scuttled.cli.formatting import clock_time, escape, printable
 from scuttled.cli.model_keys import find_similar
-from scuttled.cli.moments import TICKS_PER_MS, now_ms, parse_moment
+from scuttled.cli.moments import TICKS_PER_MS, format_change, now_ms, parse_moment
 from scuttled.client.client import Client
 from scuttled.errors import Refused, UsageError
 from scuttled.util.units import counted
@@ -53,7 +62,7 @@ def history(
     key is shown as a diff.
 
     In a pipe: lines of TIME_MS KEY CHANGE FROM TO NODE REV FROM_REV, separated by tabs; an empty
-    cell is "-". `undo --to` with WHEN, TIME_MS or FROM_REV brings FROM back.
+    cell is "-". `undo --to` with WHEN or FROM_REV brings FROM back.
 
     Examples:
         scuttled set flags/x on && scuttled set flags/x off && scuttled history flags/
@@ -110,14 +119,13 @@ def _erase(settings: Settings, pattern: str, *, yes: bool) -> None:
 def _lines(rows: Sequence[HistoryRow], *, is_single: bool) -> list[Line]:
     lines: list[Line] = []
     for (op, _), run in groupby(newest_first(rows), lambda row: (row.op, row.rev)):
-        same = list(run)
+        same = sorted(run, key=lambda row: -ticks(row.old_rev))  # `_when` needs the latest value
         lines += [Line(same[0], len(same))] if op == "drop" and not is_single else map(Line, same)
     return lines
 
 
 def _when(line: Line) -> str:
-    """Return the time as one word, so that it can be pasted after --to."""
-    return clock_time(revision(line.row.rev)[1], now_ms()).replace(" ", "T")
+    return format_change(ticks(line.row.rev), ticks(line.row.old_rev))
 
 
 def _by(settings: Settings, line: Line) -> str:
@@ -130,7 +138,7 @@ def _show(settings: Settings, lines: Sequence[Line]) -> None:
         if line.dropped or kind is None:
             return b"?" if line.row.op == "set" else None
         has_other_kind = line.row.kind not in (None, line.row.old_kind)
-        return (content or b"") + f" ({kind})".encode() * has_other_kind
+        return (content or b'""') + f" ({kind})".encode() * has_other_kind
 
     def columns(line: Line) -> list[object]:
         row = line.row
@@ -169,9 +177,11 @@ def _show_diffs(settings: Settings, lines: Sequence[Line]) -> None:
         row = line.row
         remark = "" if row.kind in (None, row.old_kind) else f", from {row.old_kind} to {row.kind}"
         remark += ", to an unknown value" if row.op == "set" and row.kind is None else ""
+        old, new = _as_lines(row.old_kind, row.old_value), _as_lines(row.kind, row.value or b"")
+        if old == new and row.old_value != row.value:  # they differ only in their layout
+            old, new = row.old_value, row.value or b""
         heading = f"{_when(line)}  {escape(row.key)}  {row.op} by {_by(settings, line)}{remark}"
         output.write(settings.paint(heading, "1") + "\n")
-        old, new = _as_lines(row.old_kind, row.old_value), _as_lines(row.kind, row.value or b"")
         for text in printable(unified_diff("", old, new)).split("\n")[2:-1]:
             output.write(settings.paint(text, {"-": "31", "+": "32"}.get(text[:1], "")) + "\n")
 
@@ -179,7 +189,7 @@ def _show_diffs(settings: Settings, lines: Sequence[Line]) -> None:
 def _as_lines(kind: str | None, value: bytes) -> bytes:
     """Return a value to compare by lines. JSON is indented, since it is often one long line."""
     if kind == "bytes":
-        return f"({len(value):,} bytes) {value[:SHORT_BYTES].hex()}\n".encode()
+        return f"({len(value):,} bytes, CRC {crc32(value):08x}) {value[:20].hex()}\n".encode()
     if kind == "json" and (parsed := parse_json(value)):
         value = json.dumps(parsed[0], indent=2, ensure_ascii=False).encode("utf-8", "replace")
     return value + b"\n" if kind and not value.endswith(b"\n") else value

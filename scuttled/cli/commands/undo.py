@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from scuttled.api.history import HistoryRow, Pages, ticks
+from scuttled.api.history import WAIT_S, HistoryRow, Pages, ticks
 from scuttled.api.json_form import revision, value_fields
 from scuttled.api.patterns import escaped, is_pattern
 from scuttled.api.rows import KeyRow, latest
@@ -14,6 +14,7 @@ from scuttled.cli.commands.writing import WAIT, WaitLevel, replicas_text, wait_f
 from scuttled.cli.context import Settings, join
 from scuttled.cli.declaration import argument, command, option
 from scuttled.cli.formatting import clock_time, escape
+from scuttled.cli.model_keys import find_similar
 from scuttled.cli.moments import TICKS_PER_MS, format_moment, now_ms, parse_moment
 from scuttled.cli.slips import check_arguments
 from scuttled.cli.undo_offer import undo_offer
@@ -22,6 +23,7 @@ from scuttled.errors import Refused, UsageError
 from scuttled.util.units import NAMED_MAX, counted, format_names
 
 MODES = ("merge", "missing", "replace")  # as for `import`
+_LATE_MS = 5000  # a node that records a change later than this was away or behind
 _KEYS_PER_S = 10_000  # that the daemon writes at least: the timeout grows with the plan
 
 
@@ -37,6 +39,7 @@ class Plan(NamedTuple):
     steps: list[Step]
     unknown: list[KeyRow]  # changed since, and left alone: no earlier value is known
     since_ms: int  # the history is complete from then on
+    has_keys: bool  # False if no key matches, now or then
 
 
 def make_plan(
@@ -47,7 +50,9 @@ def make_plan(
     current: dict[str, KeyRow] = {}
     for pattern in patterns:
         pages = read_pages(client, Pages(model, pattern, None if to else 1, at=to or 0))
-        earlier |= {row.key: row for row in pages.rows[: pages.limit]}
+        # After a restore of the database, two rows can cover one moment. The later value counts.
+        found = sorted(pages.rows[: pages.limit], key=lambda row: ticks(row.old_rev))
+        earlier |= {row.key: row for row in found}
         query: dict[str, Any] = {"model": model, "pattern": pattern, "values": True}
         try:
             rows = latest(client.stream("list", deleted=True, **query), deleted=True)
@@ -63,6 +68,9 @@ def make_plan(
             continue  # it has not changed since
         if entry is not None and not to and row and ticks(entry.rev) > ticks(row.rev):
             row = None  # the last change is not the one that was recorded
+        is_before_gap = row is not None and revision(row.rev)[1] < pages.since_ms
+        if entry is None and not to and row and row.op == "set" and is_before_gap:
+            row = None  # the key was deleted later, and that row is lost
         if mode == "missing" and now is not None:
             continue
         if row is not None:
@@ -76,7 +84,7 @@ def make_plan(
             steps.append(Step(key, now, None))
         elif entry is not None:
             unknown.append(entry)
-    return Plan(steps, unknown, pages.since_ms)
+    return Plan(steps, unknown, pages.since_ms, bool(current or steps))
 
 
 @command("undo", dashes=1)
@@ -118,6 +126,8 @@ def undo(
         if not plan.steps:
             _explain_nothing(settings, client, plan, patterns[0], to)
             return
+        if settings.can_ask and not dry_run and _seen_late(plan, client.hello()["node"]):
+            asks = True
         is_shown_first = settings.form == "table" and (asks or dry_run)
         if is_shown_first:
             _show_plan(settings, plan.steps[: None if dry_run else LINES], dry_run=dry_run)
@@ -138,7 +148,7 @@ def undo(
                 keys = [escaped(step.key) for step in plan.steps] if is_few else patterns
                 has_new = any(step.now is None for step in plan.steps)
                 offer = undo_offer(settings, model, keys, "replace" if has_new else "merge")
-            _write(settings, client, plan.steps)
+            _write(settings, client, plan.steps, mode)
             if waiting:  # without keys, it waits for all earlier writes
                 replicas = replicas_text(client.request("del", model=model, keys=[], **waiting))
     if dry_run:
@@ -167,6 +177,12 @@ def _summary(steps: Sequence[Step], write: str, delete: str) -> str:
     return " and ".join(f"{verb} {counted(count)}" for verb, count in counts if count)
 
 
+def _seen_late(plan: Plan, node: str) -> list[HistoryRow]:
+    """Return the changes of other nodes before which this one may have missed values."""
+    rows = ((row, *revision(row.rev)) for _, _, row in plan.steps if row)
+    return [row for row, by, time_ms in rows if by != node and row.seen_ms - time_ms > _LATE_MS]
+
+
 def _gaps(client: Client, plan: Plan, to: int | None) -> list[str]:
     """Return sentences on what this machine does not know, and on who may know it."""
     this = client.hello()
@@ -178,7 +194,11 @@ def _gaps(client: Client, plan: Plan, to: int | None) -> list[str]:
     if to and to < (plan.since_ms - 1) * TICKS_PER_MS:
         since = clock_time(plan.since_ms, now_ms())
         gaps.append(f"{this['name']} may lack values that were replaced or deleted before {since}")
-    doubtful = [*plan.unknown, *(step.now for step in plan.steps if step.now and not step.earlier)]
+    if late := _seen_late(plan, this["node"]):
+        keys = format_names([f"{row.key!r:.60}" for row in late])
+        gaps.append(f"{this['name']} was away or behind, and may have missed values of {keys}")
+    doubtful: list[KeyRow | HistoryRow] = [*plan.unknown, *late]
+    doubtful += (step.now for step in plan.steps if step.now and not step.earlier)
     writers = {revision(row.rev)[0]: row.name for row in doubtful}
     if others := sorted(name or node for node, name in writers.items() if node != this["node"]):
         gaps.append(f"the last writer may have the better record: try it on {format_names(others)}")
@@ -189,11 +209,21 @@ def _explain_nothing(
     settings: Settings, client: Client, plan: Plan, pattern: str, to: int | None
 ) -> None:
     """Say that all keys have their earlier values. Raises Refused if that is not known."""
-    if gaps := _gaps(client, plan, to):
-        hint = join(["scuttled", "history", *filter(None, [pattern])])
+    model, gaps = settings.model, _gaps(client, plan, to)
+    hint = join(["scuttled", "history", *filter(None, [pattern])])
+    answer = client.request("history", model=model, pattern=pattern, limit=1, wait_s=WAIT_S)
+    if to and to > ticks(answer["rev"]):
+        gaps.append(f"{format_moment(to)} is in the future")
+    elif not plan.has_keys and not (to and answer["rows"]):
+        gaps.insert(0, f"no earlier value of {pattern or '*'!r} in model {model}")
+        similar, suggestion = find_similar(client, model, pattern)
+        if similar:
+            gaps[0] += f", but {similar}"
+            hint = join(["scuttled", "history", suggestion])
+    if any(row.kind != "deleted" for row in plan.unknown):
+        gaps.append("a key that did not exist then is deleted by --mode replace")
+    if gaps:
         raise Refused(f"nothing written: {'; '.join(gaps)}", hint=hint)
-    if not to and not read_pages(client, Pages(settings.model, pattern, 1)).rows:
-        raise Refused(f"nothing written: no earlier value of {pattern!r} in model {settings.model}")
     settings.say("nothing to undo: no key would change")
 
 
@@ -230,7 +260,7 @@ def _show_plan(settings: Settings, steps: Sequence[Step], *, dry_run: bool) -> N
     output.flush()
 
 
-def _write(settings: Settings, client: Client, steps: Sequence[Step]) -> None:
+def _write(settings: Settings, client: Client, steps: Sequence[Step], mode: str) -> None:
     """Carry out all steps or none, as one bulk."""
     model = settings.model
     values = ((model, key, row.old_kind, row.old_value, 0) for key, _, row in steps if row)
@@ -242,4 +272,6 @@ def _write(settings: Settings, client: Client, steps: Sequence[Step]) -> None:
     held = (("load", {**fields, "more": True}) for fields in requests)
     count = sum(1 for _ in client.pipeline(held, window=BATCHES))
     wait_s = (settings.timeout_s or TIMEOUT_S) + len(steps) / _KEYS_PER_S
-    client.request("load", held=count, wait_s=wait_s, **empty)
+    # With `missing`, a key that was set since the plan was made keeps its value.
+    how = "missing" if mode == "missing" else "set"
+    client.request("load", held=count, mode=how, wait_s=wait_s, **empty)

@@ -48,8 +48,8 @@ def history(
     """
     node = context.node
     recorder, match = _recorder(context, model), matcher(pattern)
-    failure = recorder.failure.fault if recorder.failure else ""
-    fields = {"rev": rev_text(node.author.hlc.last, node.author.source), "failure": failure}
+    rev = rev_text(node.author.hlc.peek(context.now.wall_ms) - 1, node.author.source)
+    fields = {"rev": rev, "failure": (yield from awaited(recorder.obstacle))}
     if not limit:
         return Answer(fields)
     page = yield from awaited(
@@ -122,4 +122,5 @@ def _row(node: Node, name: str, version: Version) -> HistoryRow:
         old_value=old.payload,
         old_rev=old.rev,
         old_name=name_of(old.source),
+        seen_ms=version.seen_ms,
     )

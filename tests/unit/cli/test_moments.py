@@ -46,6 +46,13 @@ def test_a_time_ends_just_before_its_millisecond(text, expected):
     assert parse_moment(text) == ms(expected) * TICKS_PER_MS - 1
 
 
+@pytest.mark.parametrize("within", [0, 1, 2, 2049, 4095])
+@pytest.mark.parametrize("when", ["02:30+02:00", "02:30+01:00", "11:00+01:00", "18:00+01:00"])
+def test_the_printed_time_of_a_change_is_the_moment_before_it(when, within):
+    change = ms(f"2026-10-25T{when}") * TICKS_PER_MS + within
+    assert parse_moment(moments.format_change(change, change - 1)) == change - 1
+
+
 def test_a_revision_includes_its_own_write():
     assert TICKS_PER_MS == update.TICKS_PER_MS
     assert parse_moment("7363025907576832.ffdd69fecf92809e.1") == 7363025907576832
