@@ -106,9 +106,11 @@ def test_a_value_of_a_restored_database_is_recorded_again(fleet, app):
     app.stop()
     (app.data / "scuttled.db").write_bytes(backup)
     fleet.time.sleep(10)
-    paste(app, app.start().on_terminal("del", "--prefix", "app/", "--yes")[1])
+    back = ("undo", "app/db", "--to", discarded["rev"], "--dry-run")
+    assert app.start().text(*back) == "app/db\tset\tb\n"
+    paste(app, app.on_terminal("del", "--prefix", "app/", "--yes")[1])
     assert app.text("get", "app/db") == "10.0.0.2"
-    assert app.text("undo", "app/db", "--to", discarded["rev"], "--dry-run") == "app/db\tset\tb\n"
+    assert app.text(*back) == "app/db\tset\tb\n"
 
 
 # --- a moment ---

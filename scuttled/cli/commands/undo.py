@@ -64,7 +64,9 @@ def make_plan(
     for key in sorted(earlier.keys() | current.keys()):
         row, entry = earlier.get(key), current.get(key)
         now = entry if entry is not None and entry.kind != "deleted" else None
-        if entry is not None and to and ticks(entry.rev) <= to:
+        # A revision can name a value that a restore of the database has discarded.
+        is_named = row is not None and ticks(row.old_rev) == to
+        if entry is not None and to and ticks(entry.rev) <= to and not is_named:
             continue  # it has not changed since
         if entry is not None and not to and row and ticks(entry.rev) > ticks(row.rev):
             row = None  # the last change is not the one that was recorded
