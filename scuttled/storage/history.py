@@ -150,8 +150,8 @@ class History:
         return problems
 
     def _now_ms(self) -> int:
-        """Return the trusted time, so that a clock that jumps ahead evicts nothing."""
-        return self._environment.now().wall_ms - self._node.expiry.doubt_ms
+        """Return the earlier of wall clock and trusted time, so that a jump evicts nothing."""
+        return self._environment.now().wall_ms - max(self._node.expiry.doubt_ms, 0)
 
     # --- recording ---
 

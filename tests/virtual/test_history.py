@@ -284,10 +284,13 @@ def test_a_clock_that_jumps_ahead_evicts_nothing(fleet):
     assert changes(a) == [("k", "set", "a", "b")]
 
 
-def test_a_file_that_a_wrong_clock_has_dated_does_not_begin_in_the_future(daemon):
-    changes(daemon)
-    with closing(sqlite3.connect(file_of(daemon))) as db, db:
-        db.execute("UPDATE meta SET since_ms = 2 * since_ms")
+def test_a_file_that_a_wrong_clock_has_dated_does_not_begin_in_the_future(fleet):
+    daemon = fleet.daemon(start=False)
+    daemon.clock_ahead_s = 400 * 86400
+    changes(daemon.start())
+    daemon.stop()
+    daemon.clock_ahead_s = 0
+    daemon.start().cli("restamp", "--yes")
     write(daemon, "k", "a", "b")
     since_ms = daemon.ask("history")["since_ms"]
     assert since_ms < daemon.json("history")[0]["time_ms"] + 2000

@@ -222,7 +222,7 @@ def _explain_nothing(
         if similar:
             gaps[0] += f", but {similar}"
             hint = join(["scuttled", "history", suggestion])
-    if any(row.kind != "deleted" for row in plan.unknown):
+    if len(gaps) == 1 and any(row.kind != "deleted" for row in plan.unknown):
         gaps.append("a key that did not exist then is deleted by --mode replace")
     if gaps:
         raise Refused(f"nothing written: {'; '.join(gaps)}", hint=hint)
