@@ -1,13 +1,15 @@
 """What destructive commands say about `undo`: how to take them back, or that this is impossible."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from scuttled.api.patterns import prefix_of
+from scuttled.api.rows import KeyRow
 from scuttled.cli import output
 from scuttled.cli.context import Settings, join, with_program_path
 from scuttled.errors import Refused, UsageError
+from scuttled.util.units import counted
 
 
 def _present(settings: Settings, model: str) -> tuple[str, str]:
@@ -26,11 +28,17 @@ def _present(settings: Settings, model: str) -> tuple[str, str]:
     return answer["rev"], ""
 
 
-def warn_if_final(settings: Settings, model: str) -> None:
-    """Say if `undo` could not bring back the keys of a model. Call this before the question."""
+def warn_if_final(settings: Settings, model: str, keys: Collection[str] | None = None) -> None:
+    """Say if `undo` could not bring back these keys, or all. Call this before the question."""
     _, reason = _present(settings, model)
     if reason:
         output.say(f"scuttled: this can't be undone: {reason}")
+        return
+    with settings.connect() as client:
+        rows = (KeyRow.of(row) for rows in client.stream("list", model=model) for row in rows)
+        leases = {row.key for row in rows if row.expires_ms}
+    if count := len(leases if keys is None else leases.intersection(keys)):
+        output.say(f"scuttled: this can't be undone for {counted(count)} with a TTL")
 
 
 def _pasteable(pattern: str) -> str:

@@ -335,3 +335,13 @@ def test_without_a_history_the_question_says_so_first(fleet, how, command, tmp_p
 def test_the_drop_of_a_model_that_is_not_recorded_says_so(daemon, options):
     daemon.cli("model", "create", "m", *options)
     assert "can't be undone" in daemon.on_terminal("model", "drop", "m", typed=b"n\n")[1]
+
+
+@pytest.mark.parametrize(
+    ("command", "keys"), [("del --prefix a/", "1 key"), ("model drop m", "2 keys")]
+)
+def test_the_question_says_that_keys_with_a_ttl_do_not_come_back(daemon, command, keys):
+    for words in ("a/kept v", "a/lease v --ttl 1h", "b/lease v --ttl 1h"):
+        daemon.cli("-m", "m", "set", *words.split())
+    screen = daemon.on_terminal("-m", "m", *command.split(), typed=b"n\n")[1]
+    assert f"can't be undone for {keys} with a TTL" in screen
