@@ -3,13 +3,12 @@
 Random runs find most of them. The others need a history that is too rare, and get a written one.
 """
 
-import inspect
 import re
-import textwrap
 from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 import trio
+from support.broken_rules import edit
 
 from scuttled.cli.commands.simulate import run_command
 from scuttled.core.membership.cleanup import Cleanup
@@ -167,14 +166,6 @@ RULES = {
         a_write_outlives_a_deletion_on_some_nodes,
     ),
 }
-
-
-def edit(monkeypatch, function, old, new):
-    source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(old) == 1
-    names = {}
-    exec(source.replace(old, new), function.__globals__, names)  # noqa: S102
-    monkeypatch.setattr(function, "__code__", names[function.__name__].__code__)
 
 
 def violation(monkeypatch, seed, story):
