@@ -1,19 +1,18 @@
 """The recipes of the README on three machines, through a restart, a late join and a death.
 
 The commands are taken from the README. Only the names of machines and the path of nginx's files
-are replaced.
+are replaced. `emit` and `on` run beside them; test_runs.py has the rolling deployment.
 """
 
 import os
 import shutil
-import signal
-import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from support.examples import examples_of, fenced
+from support.hosts import Host
 from support.namespaces import cable, machines
 from support.programs import require
 from support.waiting import until
@@ -34,6 +33,7 @@ exec {nginx} -e stderr -p {home} -c nginx.conf "$@"
 """
 SERVER = f"#!/bin/sh\ntouch healthz\nexec {sys.executable} -m http.server 8080 2>/dev/null\n"
 DEPLOY = '#!/bin/sh\necho "$1" >>deployed\n'
+ON = """scuttled on deploy --cursor-file deploy.cursor -- sh -c 'deploy "$(cat)"'"""
 FLAG_READER = f"""
 import math, sys
 sys.path.append({str(Path(__file__).parents[1])!r})
@@ -51,54 +51,6 @@ def example(start):
     return next(each for each in EXAMPLES if each.command.startswith(start))
 
 
-class Host:
-    """A machine with a daemon, a working directory and a shell."""
-
-    def __init__(self, fleet, machine, address, stack, *args):
-        self.name, self.machine, self.address, self._stack = machine.name, machine, address, stack
-        args = ["--listen", "0.0.0.0:7960", "--dns", "7953", *args]
-        self.daemon = fleet.daemon(self.name, args=args, prefix=machine.prefix)
-        self.home = fleet.directory / f"{self.name}-home"
-        (self.home / "conf.d").mkdir(parents=True)
-        self.environ = {**self.daemon.env, "PATH": f"{self.home}:{self.daemon.env['PATH']}"}
-        self.processes = []
-
-    def install(self, name, text):
-        (self.home / name).write_text(text)
-        (self.home / name).chmod(0o755)
-
-    def _how(self, command):
-        command = command.replace("/etc/nginx", str(self.home)).replace("web1", self.name)
-        command = command.replace("10.0.0.1", self.address)
-        args = [*self.machine.prefix, "sh", "-c", command]
-        return {"args": args, "cwd": self.home, "env": self.environ}
-
-    def run(self, command):
-        return subprocess.run(**self._how(command), check=True, stdout=subprocess.PIPE).stdout
-
-    def begin(self, command):
-        """Start a command in the background. It lasts until `power_off`."""
-        self.processes.append(subprocess.Popen(**self._how(command), start_new_session=True))
-        self._stack.callback(self.power_off)
-
-    def power_off(self):
-        while self.processes:
-            process = self.processes.pop()
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)  # its own session: only what it started
-            process.wait()
-        self.daemon.close()
-
-    def lines(self, name):
-        path = self.home / name
-        return path.read_text().splitlines() if path.exists() else []
-
-    def shows(self, name, *expected):
-        """Wait until a file has as many lines as expected, and compare them."""
-        until(lambda: len(self.lines(name)) >= len(expected), f"{expected} in {name}, {self.name}")
-        assert self.lines(name) == list(expected)
-
-
 @pytest.fixture
 def add_host(fleet):
     """Starts a machine, which may join another one, with a listener and a reader of flags."""
@@ -113,7 +65,7 @@ def add_host(fleet):
             host = Host(fleet, machine, address, stack, *args)
             host.install("deploy", DEPLOY)
             host.install("server", SERVER)
-            host.begin(example("scuttled on deploy").command)
+            host.begin(ON)
             host.install("reader.py", FLAG_READER)
             host.begin(f"{sys.executable} reader.py")
             return host
@@ -127,7 +79,7 @@ def test_the_recipes_hold_through_a_restart_a_late_join_and_a_death(add_host, mo
     require("dig")
     dig = f"{example('dig').command} +short"
     register = example("scuttled register").command
-    emit = example("scuttled emit deploy").command
+    emit = "scuttled emit deploy v42"
     set_flag = example("scuttled set flags/new true").command
 
     # Two machines.

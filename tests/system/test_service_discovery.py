@@ -9,13 +9,12 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 from contextlib import ExitStack, closing, suppress
-from http.client import HTTPConnection, HTTPException
 from textwrap import dedent
 
 import pytest
 from support.examples import DOCS
+from support.hosts import Requests
 from support.namespaces import machines, switch
 from support.programs import require
 from support.services import states
@@ -59,63 +58,7 @@ print(os.getpid(), flush=True)
 Server(("", 8080), Handler).serve_forever()
 """
 
-PAUSE_S = 0.01  # between two requests
-OVERTAKE_S = 0.05  # a request that takes longer goes on beside the next ones
-IN_A_ROW = 50  # nginx chooses at random; the chance that these miss one of three instances is 2e-9
 LASTING = 200  # these requests take over 2 s, so each proxy asks DNS again meanwhile
-
-
-class Requests:
-    """Steady requests to one proxy. They have no time limit."""
-
-    def __init__(self, name, port):
-        self.name = name
-        self._port = port
-        # In the order of their start: the machine that answered, an error, or None while it waits.
-        self.results = []
-        self.good_from = None  # no request from this one on may fail; None during a fault
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-
-    def _run(self):
-        while not self._over.wait(PAUSE_S):
-            self.results.append(None)
-            request = threading.Thread(target=self._ask, args=[len(self.results) - 1], daemon=True)
-            request.start()
-            request.join(OVERTAKE_S)
-
-    def _ask(self, number):
-        try:
-            with closing(HTTPConnection("127.0.0.1", self._port)) as connection:
-                connection.request("GET", "/")
-                answer = connection.getresponse()
-                body, tried = answer.read().decode(), answer.getheader("Tried", "")
-            is_good = answer.status == 200 and "," not in tried
-            self.results[number] = body if is_good else f"HTTP {answer.status} {tried}"
-        except (OSError, HTTPException) as error:
-            self.results[number] = repr(error)
-
-    def close(self):
-        self._over.set()
-        self._thread.join()
-
-    def reach(self, names, since):
-        """Wait until exactly these machines answer requests in a row. That ends a fault."""
-
-        def end_of_row():
-            ends = range(since + IN_A_ROW, len(self.results))
-            return next((n for n in ends if set(self.results[n - IN_A_ROW : n]) == set(names)), 0)
-
-        end = until(end_of_row, lambda: f"{self.name} to use {names}: {self.results[-IN_A_ROW:]}")
-        if self.good_from is None:
-            self.good_from = end
-
-    def check(self, end):
-        """Wait for the requests before number `end`. None may have failed since the last fault."""
-        until(lambda: len(self.results) >= end and all(self.results[self.good_from : end]))
-        errors = [each for each in self.results[self.good_from : end] if each not in set("abc")]
-        assert errors == [], self.name
 
 
 class Site:

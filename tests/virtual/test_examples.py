@@ -61,8 +61,9 @@ COLUMNS = 76  # of the terminal: on a page, what it shows is indented by 4
 # does what `rm` and `systemctl` do to a daemon.
 OTHER_PROGRAMS = re.compile(
     r"systemd-.*|systemctl (re)?enable .*|(/\S+|\.venv)/bin/pip .*|python3? .*|ln -s .*"
-    r"|dpkg-query .*|curl .*|pip .*|dig .*"
+    r"|dpkg-query .*|curl .*|pip .*|dig .*|ssh-keygen .*"
     r"|scuttled (install|doctor|logs|register|simulate --paper).*"
+    r"|scuttled (on .*--signers|run .*--key) .*"  # tests/system/test_runs.py types these
 )
 # What runs a command of scuttled: a container, or a variable for the modules of a program.
 WRAPPER = re.compile(r"docker .*? (?=scuttled )|PYTHONPATH=\. ")
