@@ -35,7 +35,9 @@ ORDER_S = 120  # the lifetime of an order, according to the manual
 PATIENCE_S = 400  # for runs to end, and for the fleet to work again after the last fault
 LISTEN = ["on", "deploy", "--orders", "--", "/bin/true"]
 STEPS = 10
-QUICK_SEEDS = (3, 6)  # in 6, a run misses a machine whose daemon without a disk restarts
+# These have failed. In 6, a run misses a machine whose daemon without a disk restarts. In 23, a
+# used order with the new ticket blocked all later runs.
+QUICK_SEEDS = (6, 23)
 
 # --- the checker ---
 
