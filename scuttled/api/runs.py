@@ -124,6 +124,10 @@ class Report(NamedTuple):
     refused_run: str = ""  # a later run whose order it did not take
     refusal: str = ""  # why, as a key of REFUSALS
 
+    def answers(self, order: Order) -> bool:
+        """Return True if an order was taken or refused by this report, or is none at all."""
+        return order.run in ("", self.run, self.refused_run)
+
 
 class Run(NamedTuple):
     """A run, as its operator saw it at its start, and again at its end."""

@@ -42,20 +42,16 @@ class Listener:
         self.report = found._replace(ticket=new_ticket())
         # A refusal leaves the ticket valid, or any member could spoil the orders of others. So
         # these runs are remembered: the operator relies on the refusal, even if its cause ends.
-        self._refused: set[str] = set()
+        self._refused: dict[str, str] = {}
         # Describes the last result unless that was `ok`, also while the next command runs.
         self.failure = self._describe_failure()
-
-    def is_new(self, order: Order) -> bool:
-        """Return True if an order was neither taken nor refused yet."""
-        return order.run not in ("", self.report.run) and order.run not in self._refused
 
     def take(self, order: Order, machine: Machine, signers: Signers | None, wall_ms: int) -> bool:
         """Return True if the command is to run for this order. Otherwise the report says why not.
 
         Without `signers`, orders need no signature.
         """
-        if not self.is_new(order):
+        if self.report.answers(order):
             return False
         signed = order.signed_bytes(self.name, machine.node)
         keys = (
@@ -64,6 +60,8 @@ class Listener:
         signer = next(keys, "")
         if not order.ticket or order.ticket != self.report.ticket:
             refusal = "ticket"
+        elif order.run in self._refused:
+            refusal = self._refused[order.run]
         elif signers is not None and not signer:
             refusal = "signers" if not signers else "signature" if order.signature else "unsigned"
         elif not selects(order.selector, *machine):
@@ -76,7 +74,7 @@ class Listener:
             return True
         if len(self._refused) >= REFUSED_MAX:
             self._renew_ticket()
-        self._refused.add(order.run)
+        self._refused[order.run] = refusal
         self.report = self.report._replace(refused_run=order.run, refusal=refusal)
         return False
 

@@ -56,7 +56,7 @@ class View:
         if not report.ticket:
             return BUSY
         order = runs.unpack(Order, self.values.get(runs.order_key(self.name, node)))
-        is_open = order.ticket == report.ticket and order.run not in ("", report.refused_run)
+        is_open = order.ticket == report.ticket and not report.answers(order)
         return OPEN_ORDER if is_open else ""
 
     def targets(self, to: Sequence[str]) -> dict[str, str]:

@@ -114,7 +114,7 @@ class OrderFollower:
         """Run the command if there is an order for it. Returns False if there is none."""
         found = _get(client, runs.order_key(listener.name, self._machine.node))
         order = runs.unpack(Order, found.get("value"))
-        if not listener.is_new(order):
+        if listener.report.answers(order):
             return False
         self._register(client)  # a reload may have changed the labels
         about = f"order {listener.name} from {found['name'] or revision(found['rev'])[0]}"

@@ -170,7 +170,7 @@ def _refusal(
             remove = join(["scuttled", "-m", MODEL, "del", runs.report_key(name, blocked[0].node)])
             hint = f"start its listener; if {blocked[0].machine} no longer needs one: {remove}"
     reasons = [f"{settings.label(each.machine, each.node)} {each.output}" for each in blocked]
-    return Refused(f"nothing was started: {format_names(reasons)}", hint=hint)
+    return Refused(f"nothing was started: {format_names([*dict.fromkeys(reasons)])}", hint=hint)
 
 
 # --- the rollout ---

@@ -96,3 +96,10 @@ def test_any_value_of_another_member_is_read_and_starts_nothing(fields):
     data = json.dumps({"run": "r1", "ticket": listener.report.ticket, **fields}).encode()
     assert not listener.take(runs.unpack(Order, data), WEB1, SIGNERS, 0)
     runs.last_run("deploy", {"deploy": data, "deploy/0a": data}, [])
+
+
+def test_a_refused_order_that_comes_back_is_answered_again():
+    listener = start()
+    for run in ("r1", "r2", "r1"):
+        listener.take(order := order_for(listener, run), WEB1, {}, 0)
+        assert listener.report.answers(order)
