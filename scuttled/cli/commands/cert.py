@@ -107,12 +107,15 @@ def keep_out_of_git(settings: Settings, key: Path) -> None:
 
     from scuttled.system.children import DEVNULL, Child
 
-    # This exits with 0 for an ignored file, and with 128 outside a repository.
+    # This exits with 0 for an ignored file, and with 1 for another one.
     check = ["git", "check-ignore", "--quiet", "--no-index", f"./{key.name}"]
     try:
-        if Child(check, cwd=key.parent, stderr=DEVNULL).wait() != 1:
-            return
-    except OSError:  # git is not installed
+        code = Child(check, cwd=key.parent, stderr=DEVNULL).wait()
+    except OSError:
+        code = None
+    # In a container with a mounted checkout, git is missing or refuses another user's repository.
+    is_in_repository = any(os.path.exists(folder / ".git") for folder in key.resolve().parents)
+    if code == 0 or (code != 1 and not is_in_repository):
         return
     ignore = key.with_name(".gitignore")
     pattern = re.sub(r"[][*?\\]", r"\\\g<0>", key.name)

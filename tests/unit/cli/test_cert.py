@@ -148,3 +148,14 @@ def test_git_does_not_add_keys_that_are_made_in_a_repository(cert, tmp_path, ign
     assert ".key" not in added
     assert ("a.pyc" in added) == (b"pyc" not in (ignored or b""))
     assert ((folder / ".gitignore").read_bytes() == ignored) == (ignored == b"*.key\n")
+
+
+@pytest.mark.parametrize("has_git", [True, False])
+def test_keys_are_ignored_also_if_git_cannot_be_asked(cert, tmp_path, monkeypatch, has_git):
+    folder = tmp_path / "checkout" / "keys"
+    folder.mkdir(parents=True)
+    (folder.parent / ".git").write_text("gitdir: /not/mounted\n")
+    if not has_git:
+        monkeypatch.setenv("PATH", str(folder))
+    assert cert("ca", "--dir", str(folder)).code == 0
+    assert (folder / ".gitignore").read_text() == "/ca.key\n"
