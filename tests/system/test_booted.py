@@ -225,6 +225,10 @@ def test_the_service_from_installation_to_removal(guest):
     install_and_join(guest, installation(ROOT / "README.md")[1])
     node = node_id(guest)
     assert_restart_keeps_sockets(guest, "systemctl restart scuttled")
+    crash = """kill -9 $(systemctl show --value -p MainPID scuttled)
+        scuttled wait --up
+        systemctl start scuttled"""
+    assert_restart_keeps_sockets(guest, crash)
     stop_and_start(guest)
     break_the_installation(guest)
     follow_the_state(guest)
@@ -249,7 +253,8 @@ def test_the_service_from_installation_to_removal(guest):
     guest.run("scuttled leave")
     comes(guest, "test $(systemctl is-active scuttled) = inactive")
     assert_stays_stopped(guest)
-    guest.run("systemctl start scuttled")
+    guest.run("systemctl start scuttled scuttled-root@missing")
+    comes(guest, "systemctl is-failed scuttled-root@missing")
     uninstall(guest)
 
     # An earlier release, installed as its README says, is upgraded.

@@ -14,7 +14,7 @@ from support.examples import DOCS, fenced
 from support.namespaces import cable, machines
 from support.waiting import until
 
-START = "systemctl enable --now scuttled\n"
+START = "systemctl enable scuttled\nsystemctl restart scuttled\n"
 
 
 def run_script(text, folder, env, name=""):
@@ -74,6 +74,8 @@ def test_machines_are_set_up_by_invitation(servers):
     first, *others = servers[:3]
     first.run("first.sh")
     first.daemon.cli("set", "k", "v")
+    others[0].daemon.start().wait("--synced")  # as after `install --enable`
+    others[0].daemon.stop()
     for server in others:
         server.run("join.sh", first.home / "invitation")
         assert server.daemon.text("get", "k") == "v"

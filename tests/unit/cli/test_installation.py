@@ -12,6 +12,7 @@ from scuttled.cli.commands.install import install as installation
 from scuttled.cli.commands.install.install import system_layout, user_layout
 from scuttled.cli.commands.install.ledger import CHANGED, as_cant_create, sync_files
 from scuttled.cli.commands.install.manual_pages import configuration_page
+from scuttled.client import last_start
 from scuttled.errors import CantCreate
 
 STARTED = Path("/opt/scuttled/bin/scuttled")
@@ -142,7 +143,7 @@ def test_the_hint_after_missing_permission_is_not_the_command_that_failed(monkey
     for path, helps in ((Path("/etc/x"), True), (tmp_path / "x", False)):
         with pytest.raises(CantCreate) as failure, as_cant_create(path):
             raise PermissionError(13, "Permission denied")
-        assert ("install --user" in failure.value.hint) is helps
+        assert ("add --user" in failure.value.hint) is helps
 
 
 def test_a_program_in_the_cache_of_a_tool_is_rejected(tmp_path):
@@ -280,6 +281,21 @@ def test_nothing_is_removed_while_the_service_cannot_be_stopped(install, calls, 
     done = install("--user", "--remove")
     assert (done.code, done.out) == (1, b"")
     assert calls() == ["systemctl --user stop scuttled.service"]
+
+
+def test_a_removal_leaves_no_failed_unit(install, calls):
+    install("--user")
+    assert install("--user", "--remove").code == 0
+    assert calls()[-1] == "systemctl --user reset-failed scuttled.service*"
+
+
+def test_no_hint_starts_a_unit_that_was_removed(install, tmp_path, monkeypatch):
+    socket = f"{tmp_path}/control.sock"
+    monkeypatch.setenv("SCUTTLED_SOCKET", socket)
+    install("--user")
+    last_start.remember(socket, ["systemctl", "--user", "start", "scuttled.service"])
+    install("--user", "--remove")
+    assert last_start.serve_command([socket]) == "scuttled serve"
 
 
 def test_systemd_is_left_alone_for_files_below_a_prefix(install, calls, tmp_path):

@@ -24,6 +24,7 @@ from scuttled.cli.commands.install.ledger import (
 from scuttled.cli.commands.install.manual_pages import commands_page, configuration_page
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import command, option
+from scuttled.client import last_start
 from scuttled.errors import CantCreate, Refused, UsageError
 
 # --- where files are installed ---
@@ -340,6 +341,12 @@ def install(
             settings.say(f"scuttled: nothing is installed there ({folder} lists no files)")
         if units and is_running:
             run(*systemctl, "daemon-reload")
+            # A failed unit would keep the machine "degraded". A pattern may match no unit.
+            run(*systemctl, "reset-failed", *(f"{unit}*" for unit in units))
+        # Commands must no longer offer to start the unit.
+        for socket in settings.paths() if user and is_live else ():
+            if last_start.serve_command([socket]) == join([*systemctl, "start", SERVICE]):
+                last_start.remember(socket, [])
         return
 
     executable = called_program()

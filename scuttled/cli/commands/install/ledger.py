@@ -172,6 +172,6 @@ def as_cant_create(path: Path) -> Iterator[None]:
         at = f" ({error.filename})" if error.filename not in (None, str(path)) else ""
         hint = "fix this, then run the command again: it continues where it stopped"
         if isinstance(error, PermissionError) and not path.is_relative_to(os.path.expanduser("~")):
-            hint = "as root (sudo), or for this user only: scuttled install --user"
+            hint = "run it as root (sudo), or add --user for the files of this user only"
         message = f"can't install or remove {path}: {error.strerror or error}{at}"
         raise CantCreate(message, hint=hint) from error
