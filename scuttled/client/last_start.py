@@ -32,15 +32,29 @@ def remember(socket: str, options: Sequence[str]) -> None:
                 file.writelines(os.fsencode(word) + b"\0" for word in options)
 
 
+def _recall(socket: str) -> list[str]:
+    with suppress(OSError), open(os.open(_path(socket), os.O_NONBLOCK), "rb") as file:
+        if os.fstat(file.fileno()).st_uid == os.geteuid():  # others must not dictate a command
+            return [*map(os.fsdecode, (file.read(BYTES_MAX) or b"").split(b"\0")[:-1])]
+    return []
+
+
+def listen_command(sockets: Iterable[str], listen: str) -> str:
+    """Return the `serve` command of the last start, but with this address to listen on."""
+    words = next((w for w in map(_recall, sockets) if w and w[0].startswith("-")), [])
+    if "--listen" in words:
+        at = words.index("--listen")
+        del words[at : at + 2]
+    return shlex.join(["scuttled", "serve", "--listen", listen, *words])
+
+
 def serve_command(sockets: Iterable[str]) -> str:
     """Return the command that starts the daemon of one of these sockets as it last ran."""
     for socket in sockets:
         instance = _INSTANCE_SOCKET.fullmatch(os.fspath(socket))
         if instance and os.path.exists(f"/etc/scuttled/{instance[1]}.toml"):
             return f"sudo systemctl start scuttled@{instance[1]}"
-        with suppress(OSError), open(os.open(_path(socket), os.O_NONBLOCK), "rb") as file:
-            if os.fstat(file.fileno()).st_uid == os.geteuid():  # others must not dictate a command
-                words = [*map(os.fsdecode, (file.read(BYTES_MAX) or b"").split(b"\0")[:-1])]
-                is_whole = words and not words[0].startswith("-")
-                return shlex.join(words if is_whole else ["scuttled", "serve", *words])
+        if words := _recall(socket):
+            is_whole = not words[0].startswith("-")
+            return shlex.join(words if is_whole else ["scuttled", "serve", *words])
     return "scuttled serve"

@@ -56,6 +56,7 @@ from scuttled.system.threads import Steps
 from scuttled.util.address import (
     Address,
     check_no_invitation,
+    for_all_machines,
     is_loopback,
     parse_address,
     parse_peer,
@@ -459,14 +460,15 @@ class Peering:
             raise not_installed("inviting other machines", "secure")
         addresses = self.addresses()
         if not addresses and self.dialer.environment.local_addresses():
+            listen = quote(for_all_machines(self._listen, "[::]"))
             raise Unavailable(
                 f"this machine has only IPv6 addresses, but the daemon listens on {self._listen}",
-                hint="scuttled serve --listen '[::]'",
+                hint=f"scuttled serve --listen {listen}, with its other options",
             )
         if not addresses:
             raise Unavailable(
                 "this machine has no address that other machines can reach",
-                hint="scuttled serve --advertise ADDR",
+                hint="scuttled serve --advertise ADDR, with its other options",
             )
         secret = self.dialer.environment.rng.randbytes(SECRET_BYTES)
         expires_ms = (now.wall_ms + for_ms) // 1000 * 1000

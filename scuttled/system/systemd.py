@@ -141,6 +141,11 @@ class Service(NamedTuple):
         fields = answer.get("service")
         return cls(*(fields[name] for name in cls._fields)) if fields else None
 
+    @property
+    def restart(self) -> str:
+        """The command that restarts the unit."""
+        return f"{self.systemctl} restart {quote(self.unit)}"
+
     def reword(self, hint: str) -> str:
         """Turn a hint `scuttled serve --OPTION VALUE` into the setting and a restart of the unit.
 
@@ -151,14 +156,18 @@ class Service(NamedTuple):
         if match is None or match[1] not in _SETTINGS:
             return hint
         setting = _SETTINGS[match[1]]
-        restart = f"{self.systemctl} restart {quote(self.unit)}"
         if setting.field == "data":  # the sandbox has to allow the directory, too
             return "scuttled help state directory"
         if setting.field == "listen" and self.has_gossip_socket:
-            return f"{self.systemctl} edit {GOSSIP_SOCKET}, to change ListenStream="
-        value = [match[2]] if isinstance(setting.default, list) else match[2] or True
+            # A restart would keep the old socket.
+            steps = [f"{self.systemctl} {verb} {quote(self.unit)}" for verb in ("stop", "start")]
+            edit = f"{self.systemctl} edit {GOSSIP_SOCKET}, to change ListenStream="
+            return f"{edit}, then: {' && '.join(steps)}"
+        value = toml(match[2] or True)
         file = self.config or "the configuration file"
-        return f"set {setting.path} = {toml(value)} in {file}, then: {restart}"
+        if isinstance(setting.default, list):  # its other entries have to stay
+            return f"add {value} to the list {setting.path} in {file}, then: {self.restart}"
+        return f"set {setting.path} = {value} in {file}, then: {self.restart}"
 
     def name_settings(self, hint: str) -> str:
         """Reword the hint of a failed start, in which all options are those of `serve`."""
@@ -166,7 +175,7 @@ class Service(NamedTuple):
         def setting(flag: re.Match[str]) -> str:
             return _SETTINGS[flag[0]].path if flag[0] in _SETTINGS else flag[0]
 
-        return re.sub(r"--[a-z-]+", setting, self.reword(hint))
+        return re.sub(r"(?<![^ (])--[a-z-]+", setting, self.reword(hint))
 
 
 def own_service(environ: Mapping[str, str]) -> Service | None:

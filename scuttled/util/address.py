@@ -40,6 +40,12 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+def for_all_machines(listen: str, host: str = "0.0.0.0") -> str:  # noqa: S104 - for a hint
+    """Return the address to listen on instead of `listen`: `host`, with the same port."""
+    port = parse_address(listen).port
+    return host if port in (0, PORT) else f"{host}:{port}"
+
+
 def looks_like_invitation(*words: str) -> bool:
     """True if some of `words` are an invitation, or pieces of one that a mail program has split.
 

@@ -51,7 +51,9 @@ def test_a_node_is_dialled_by_ipv4_by_ipv6_and_by_its_link_local_address(fleet, 
 def test_the_hints_of_invite_link_machines_that_only_have_ipv6(fleet, two):
     cable(two[0], "fd77::1/64", two[1], "fd77::2/64")
     a, b = serve(fleet, two[0]), serve(fleet, two[1], listen="[::]")
-    assert a.run("invite")[2].endswith("\nhint: scuttled serve --listen '[::]'\n")
+    assert a.run("invite")[2].endswith(
+        "\nhint: scuttled serve --listen '[::]', with its other options\n"
+    )
     _, line, advice = b.run("invite")
     assert f"scuttled serve --listen '[::]' --join {line.strip()}\n" in advice
     a.cli("join", line.strip())

@@ -109,3 +109,12 @@ def test_no_state_file_gets_the_descriptor_of_a_closed_standard_stream(fleet):
     assert {os.readlink(f"/proc/{a.pid}/fd/{number}") for number in range(3)} == {"/dev/null"}
     prefix = ["sh", "-c", 'exec "$@" 2>&-', "sh"]
     assert a.run("get", "k", prefix=prefix)[:2] == (1, ""), "messages are no part of the answer"
+
+
+def test_the_hint_to_listen_for_others_starts_the_same_node(fleet):
+    a = fleet.daemon("a")
+    port = a.ask("status")["listen"].rpartition(":")[2]
+    hint = a.cli("invite").stderr.decode().splitlines()[-1]
+    assert hint.count("--listen") == 1
+    for option in (f"--listen 0.0.0.0:{port}", f"--data {a.data}", "--name a"):
+        assert option in hint

@@ -86,6 +86,31 @@ def test_the_first_line_names_a_silent_machine_and_the_cause(fleet):
     )
 
 
+def test_a_member_that_returns_with_a_wrong_clock_is_not_offered_to_forget(fleet):
+    fleet.addresses.update(a="10.0.0.1:7960", b="10.0.0.2:7960", c="10.0.0.3:7960")
+    a = fleet.daemon("a")
+    b, c = (fleet.daemon(name, args=["--join", a.text("invite").strip()]) for name in "bc")
+    fleet.wait_for_members(a, b, c)
+    fleet.time.sleep(10)
+    c.kill9()
+    c.clock_ahead_s = 3 * 3600
+    c.start()
+    fleet.time.sleep(180)
+    for daemon in (a, b, c):
+        answer = daemon.ask("status")
+        assert "clock of" in answer["headline"], daemon.name
+        assert "NTP" in answer["diagnoses"][0]["hint"]
+
+    # The refusal is not taken for the cause of a later failure.
+    c.kill9()
+    c.clock_ahead_s = 0
+    c.start()
+    until(lambda: not a.missed(), "its return")
+    c.kill9()
+    until(a.missed, "the verdict")
+    assert "the clock of" not in a.ask("status")["headline"]
+
+
 def test_the_first_line_is_the_most_important_problem_while_all_machines_are_up(fleet):
     a, _ = fleet.chain("a", "b")
     problems = [Problem("new", "unranked"), Problem("skew", "2 s off"), Problem("disk", "it fails")]
@@ -93,6 +118,14 @@ def test_the_first_line_is_the_most_important_problem_while_all_machines_are_up(
     *lines, node = screen(a, "status")[:4]
     assert lines == ["it fails", "problem  2 s off", "problem  unranked"]
     assert node.endswith("degraded, 3 problems, 2 of 2 machines up")
+
+
+def test_a_closed_port_comes_before_the_machines_that_it_cuts_off(fleet):
+    a, b = fleet.chain("a", "b")
+    b.kill9()
+    until(a.missed, "the verdict")
+    a.daemon.parts.status.add_problem_source(lambda: [Problem("listen", "on loopback only")])
+    assert a.ask("status")["headline"] == "on loopback only"
 
 
 def test_the_first_line_of_a_lone_node_says_why_its_peer_is_missing(fleet):

@@ -43,7 +43,7 @@ def test_an_invitation_of_a_service_is_for_join(fleet, unit):
 def test_an_error_of_the_daemon_names_the_setting(unit):
     with pytest.raises(Refused) as failure:
         unit().ask("merge", model="m", type="unheard-of", updates=[])
-    assert failure.value.hint.startswith('set node.types = ["PACKAGE.MODULE:CLASS"] in ')
+    assert failure.value.hint.startswith('add "PACKAGE.MODULE:CLASS" to the list node.types in ')
 
 
 def test_a_failed_start_names_settings(unit):
@@ -55,7 +55,10 @@ def test_a_failed_start_names_settings(unit):
     ("hint", "beginning"),
     [
         ("scuttled serve --http-write, or [http] write", "set http.write = true in F, then: "),
-        ("scuttled serve --http-hosts a.lan, to allow it", 'set http.hosts = ["a.lan"] in F, '),
+        (
+            "scuttled serve --http-hosts a.lan, to allow it",
+            'add "a.lan" to the list http.hosts in F, ',
+        ),
         ("scuttled serve --listen '[::]'", "systemctl edit scuttled-gossip.socket"),
         ("scuttled serve --help", "scuttled serve --help"),
         ("scuttled del 'scuttled serve --name x'", "scuttled del "),
@@ -68,3 +71,19 @@ def test_only_options_of_serve_are_reworded(hint, beginning):
 @pytest.mark.parametrize("environ", [{}, {"INVOCATION_ID": "1"}, {"NOTIFY_SOCKET": "/n"}])
 def test_a_terminal_or_a_container_is_no_service(environ):
     assert systemd.own_service(environ) is None
+
+
+def test_a_hint_to_listen_for_others_keeps_the_port(fleet, unit):
+    fleet.addresses["a"] = "127.0.0.1:7970"
+    a = unit()
+    assert 'gossip.listen = "0.0.0.0:7970"' in a.cli("invite").stderr.decode()
+    assert 'gossip.listen = "0.0.0.0:7970"' in a.log()
+
+
+def test_a_path_that_contains_an_option_stays_as_it_is():
+    assert Service("s", "systemctl").name_settings("df -h /vg--data") == "df -h /vg--data"
+
+
+def test_an_edited_socket_needs_a_stop_and_a_start():
+    hint = Service("s", "systemctl", "F", True).reword("scuttled serve --listen 0.0.0.0")
+    assert hint.endswith("then: systemctl stop s && systemctl start s")

@@ -282,7 +282,7 @@ def _read_type(name: str, value: object) -> str:
     if data_type not in MODELS:
         raise Refused(
             f"this daemon does not know data type '{data_type:.40}'",
-            hint="scuttled serve --types PACKAGE.MODULE:CLASS",
+            hint="scuttled serve --types PACKAGE.MODULE:CLASS, with its other options",
         )
     return data_type
 

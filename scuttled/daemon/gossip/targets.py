@@ -65,6 +65,9 @@ class Peer:
     # Why the last dial has failed, and what to do about it. Both are "" while it is linked.
     reason: str = ""
     hint: str = ""
+    # The link of the last dial was refused with this code, at this wall-clock time.
+    refusal: int | None = None
+    refused_ms: int = 0
     # The reason that was logged last. Reasons that differ only in numbers count as the same.
     failures: ReportOnce[str] = field(
         default_factory=lambda: ReportOnce(partial(re.sub, "[0-9.]+", ""), limit=1)
@@ -114,7 +117,7 @@ class Peer:
         """Change the state. `reason` says why there is no link, and `hint` what helps."""
         is_never = state == PeerState.DOWN and self.seen_ms is None
         self.state = PeerState.NEVER if is_never else state
-        self.reason, self.hint = reason, hint
+        self.reason, self.hint, self.refusal = reason, hint, None
         if not reason:
             self.failures.keep([])
 

@@ -75,14 +75,18 @@ def rejection(
                 return answer
         elif not _is_own_host(host_of(host), rules, own_address):
             name = quote(host_of(host)[:80])
-            hint = f"scuttled serve --http-hosts {name}, to allow it" if host_of(host) else ""
+            hint = (
+                f"scuttled serve --http-hosts {name}, with its other options"
+                if host_of(host)
+                else ""
+            )
             return _refusal(
                 421, f"unknown host name {host!r:.80} for this daemon", rules.reword(hint)
             )
     if method in ("GET", "HEAD"):
         return None
     if not rules.write:
-        hint = "scuttled serve --http-write, or [http] write"
+        hint = "scuttled serve --http-write, with its other options; or [http] write"
         return _refusal(403, "writing over HTTP is disabled", rules.reword(hint))
     if not may_write:
         return _refusal(

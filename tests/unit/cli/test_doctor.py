@@ -441,3 +441,19 @@ def test_a_terminal_shows_a_hint_below_each_check_that_has_one(scuttled, monkeyp
     monkeypatch.setattr(network, "CHECKS", [])
     monkeypatch.setenv("SCUTTLED_OUTPUT", "table")
     assert scuttled("doctor").out == b"ok   disk: fine\nwarn clock: late\n     hint: date\n"
+
+
+def test_a_daemon_is_restarted_in_its_own_working_directory(tmp_path):
+    command = [sys.executable, "-c", "print(flush=True); input()", "scuttled", "--data", "state"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    (tmp_path / "a b").mkdir()
+    with subprocess.Popen(command, cwd=tmp_path / "a b", **pipes) as process:
+        process.stdout.readline()
+        hint = restart_hint(process.pid)
+        process.communicate(b"\n")
+    assert f"; cd '{tmp_path}/a b' && " in hint
+
+
+def test_a_daemon_is_restarted_by_its_unit_whatever_that_is_named():
+    status = {"pid": 1, "service": machine.Service("gossip.service", "systemctl")._asdict()}
+    assert CheckContext({}, status=status).restart_hint == "systemctl restart gossip.service"

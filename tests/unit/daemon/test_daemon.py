@@ -67,7 +67,6 @@ def test_a_state_of_another_user_is_refused_with_a_command_that_helps(tmp_path, 
     monkeypatch.setattr("os.geteuid", lambda: 54321)
     with pytest.raises(CantCreate) as caught:
         serve(loaded(tmp_path), say=pytest.fail)
-    command = (
-        f"sudo -u {user_name(mine)} scuttled serve" if mine else f"sudo chown -R 54321: {data}"
-    )
+    as_owner = "start its service, or run the same command as that user"
+    command = as_owner if mine else f"sudo chown -R 54321: {data}"
     assert caught.value.hint == f"it belongs to {user_name(mine)}: {command}"

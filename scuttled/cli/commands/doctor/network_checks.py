@@ -24,11 +24,12 @@ from scuttled.cli.commands.doctor.machine_checks import (
     command_of,
     other_socket_hint,
 )
+from scuttled.client.last_start import listen_command
 from scuttled.core.membership.addresses import is_for_others
 from scuttled.errors import ScuttledError, TimedOut, Unavailable
 from scuttled.storage.directory import read_peers
 from scuttled.system.children import output_of
-from scuttled.util.address import Address, is_loopback, parse_address
+from scuttled.util.address import Address, for_all_machines, is_loopback, parse_address
 from scuttled.util.units import format_names, natural_key
 
 T = TypeVar("T")
@@ -320,7 +321,8 @@ def _check_listening(context: CheckContext) -> Iterator[Symptom]:
     )
     if has_remote_peers and is_loopback(host):
         message = f"{listen} accepts connections from this machine only: peers can't dial this node"
-        yield Symptom("listen", "warn", message, "scuttled serve --listen 0.0.0.0")
+        hint = listen_command(context.sockets, for_all_machines(listen))
+        yield Symptom("listen", "warn", message, hint)
     elif has_remote_peers and not offered:
         message = f"{listen} answers locally, but no peer has connected to this node yet"
         yield Symptom("listen", "warn", message, open_port_hint(port))
