@@ -60,6 +60,7 @@ def instance_fields(instance: "Instance") -> dict[str, Any]:
         "answer": instance.is_answer,
         "tags": [*instance.tags],
         "why": instance.why,
+        "meta": dict(instance.meta),
     }
 
 

@@ -233,6 +233,7 @@ class Registration:
             raise Unavailable("the registration was closed")
         is_draining = self._drained_s is not None
         fields = {**self._service._asdict(), "draining": is_draining, "with_process": True}
+        fields["meta"] = dict(self._service.meta)
         if why is not None:
             fields |= {"passed": not why, "why": why[:WHY_CHARS_MAX]}
         try:

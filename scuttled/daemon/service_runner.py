@@ -61,12 +61,12 @@ class ServiceRunner:
         self._rules = tuple(rules)
         if self._nursery is None:
             return
-        wanted = {(rule.name, rule.port) for rule in self._rules}
+        wanted = {rule.service.key for rule in self._rules}
         for rule in [rule for rule in self._running if rule not in self._rules]:
             self._running.pop(rule).cancel()
             self._refusals.pop(rule, None)
-            if (rule.name, rule.port) not in wanted:
-                self._registrations.remove(self, self._environment.now(), (rule.name, rule.port))
+            if rule.service.key not in wanted:
+                self._registrations.remove(self, self._environment.now(), rule.service.key)
         for rule in self._rules:
             if rule not in self._running:
                 self._running[rule] = trio.CancelScope()

@@ -67,6 +67,9 @@ class Check(NamedTuple):
 
     http: str = ""  # a path that has to answer with a status from 200 to 299
     command: str = ""  # for /bin/sh; it has to exit with 0
+    https: str = ""  # like `http`, over TLS; the certificate is not verified
+    headers: tuple[tuple[str, str], ...] = ()  # of the request: names and values
+    at: str = ""  # HOST or HOST:PORT to check in place of the listed address, which NAT hides
 
     def validate(self) -> None:
         """Raise UsageError if this is not a valid check."""

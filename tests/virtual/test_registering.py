@@ -86,10 +86,18 @@ def test_a_reload_does_not_touch_an_unchanged_service(fleet, a, reload, checks):
 def test_a_changed_service_keeps_its_state_and_gets_its_new_check(fleet, a, reload, checks):
     (before,) = listed(a)
     checks.reasons[80] = None
-    reload(f'{WEB}http = "/up"\ntags = ["eu"]\naddress = "10.9.9.9"')
+    reload(f'{WEB}http = "/up"\ntags = ["eu"]')
     fleet.time.sleep(2)
-    assert listed(a) == [before._replace(tags=("eu",), address="10.9.9.9")]
-    assert checks.begun[-1][1:] == ("10.9.9.9:80", ("/up", ""))
+    assert listed(a) == [before._replace(tags=("eu",))]
+    assert checks.begun[-1][2].http == "/up"
+
+
+def test_a_service_with_a_new_address_passes_only_after_a_check_there(fleet, a, reload, checks):
+    checks.reasons[80] = None
+    reload(f'{WEB}address = "10.9.9.9"')
+    fleet.time.sleep(2)
+    assert [(each.address, each.state) for each in listed(a)] == [("10.9.9.9", "starting")]
+    assert checks.begun[-1][1] == "10.9.9.9:80"
 
 
 @pytest.mark.parametrize("result", ["", None], ids=["passes", "hangs"])

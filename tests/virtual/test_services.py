@@ -195,9 +195,9 @@ def test_one_instance_too_many_is_refused(daemon):
     "fields",
     [
         *({"name": name} for name in ("", "Web", "a.b", "-a", "a" * 64, "addr", "web\n")),
-        *({"address": address} for address in ("web1", "0.0.0.0", "10.0.0.1:80", "fe80::1%eth0")),  # noqa: S104
+        *({"address": address} for address in ("10.1", "0.0.0.0", "10.0.0.1:80", "fe80::1%eth0")),  # noqa: S104
         *({"port": 0}, {"port": 65536}, {"interval_ms": 1}),
-        *({"tags": ["a b"]}, {"tags": [f"t{n}" for n in range(9)]}),
+        *({"tags": ["a\nb"]}, {"tags": [f"t{n}" for n in range(9)]}),
     ],
 )
 def test_an_invalid_registration_is_refused(daemon, fields):

@@ -185,6 +185,7 @@ class Directory:
                     Instance(
                         name, machine.name, node_id.hex(), entry.address, entry.port,
                         state.value, entry.since, entry.why, entry.tags, is_answer=False,
+                        meta=entry.meta,
                     )
                 )  # fmt: skip
                 passes = instance.state == State.PASSING

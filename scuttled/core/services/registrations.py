@@ -2,7 +2,9 @@
 
     starting --one success--> passing --two failures--> failing --two successes--> passing
     any state --it is being stopped--> draining
-    passing --its machine has a new address--> starting
+    passing --it has a new address--> starting
+
+The numbers are defaults. Name, port and address identify an instance.
 
 Each instance has an *owner*, such as a connection of the control socket. The owner runs the checks
 and reports each result, and the instance ends with it. The daemon runs nothing for a client.
@@ -15,13 +17,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
-from scuttled.api.services import INSTANCES_MAX, Service, State, normal_ip
+from scuttled.api.services import IN_A_ROW, INSTANCES_MAX, LocalKey, Service, State, normal_host
 from scuttled.core.membership.membership import Membership
 from scuttled.core.replica.update import Instant
-from scuttled.core.services.entries import Entry, read_entries, reason
+from scuttled.core.services.entries import Entry, read_entries, reason, write_entries
 from scuttled.errors import Refused
 
-RESULTS_IN_A_ROW = 2  # that change passing to failing, or back
 MISSED_MAX = 3  # reports in a row, after which an instance is failing
 REASONS_MAX = 3  # that are published in turn while an instance is starting
 RESTART_S = 15.0
@@ -34,14 +35,10 @@ WRITES_AT_ONCE = 3
 @dataclass(slots=True)
 class _Registration:
     entry: Entry
-    # None for one that was restored, until its owner is back.
-    owner: object = None
-    # True if the address is that of the machine, and changes with it.
-    follows_host: bool = False
     # True until its owner has learned of a new address. A result before that is for the old one.
     has_moved: bool = False
-    # Results in a row that speak against the state.
-    contrary: int = 0
+    # Successes in a row in this state; failures count as negative.
+    streak: int = 0
     # Reasons that were published while it was starting.
     reasons: int = 0
     # When the next report is overdue (monotonic); inf if it is known to be.
@@ -58,7 +55,8 @@ class Registrations:
         # Set by the daemon. Returns the IP address of this machine, given the previous one or "".
         self.find_host: Callable[[str], str] = lambda previous: "127.0.0.1"
         self._host = ""
-        self._registrations: dict[tuple[str, int], _Registration] = {}
+        # By owner and `Service.key`. A restored one has the owner None, until its own is back.
+        self._registrations: dict[tuple[object, LocalKey], _Registration] = {}
         self._maintained_s = -inf
         # True while the row lacks a change.
         self.is_behind = False
@@ -67,7 +65,7 @@ class Registrations:
 
     @property
     def entries(self) -> list[Entry]:
-        return [self._registrations[key].entry for key in sorted(self._registrations)]
+        return sorted(known.entry for known in self._registrations.values())
 
     def begin(self, wall_ms: int) -> None:
         """Restore the instances of the last run, if this is a restart. Call before `announce`."""
@@ -83,8 +81,9 @@ class Registrations:
                 # Repeated restarts must not keep a dead one for ever.
                 if not (entry.restored or members.author.is_reader):
                     restored = _Registration(entry._replace(restored=True))
-                    self._registrations[entry.name, entry.port] = restored
-            members.services = [entry.to_json() for entry in self.entries]
+                    address = entry.address if entry.own_address else ""
+                    self._registrations[None, (entry.name, entry.port, address)] = restored
+            members.services = write_entries(self.entries)
 
     # --- reports of owners ---
 
@@ -97,87 +96,113 @@ class Registrations:
         passed: bool | None = None,
         why: str = "",
         draining: bool = False,
+        host: str = "",
     ) -> Entry:
         """Register an instance if it is new, and record the result of a check, if there is one.
 
+        `host` replaces the address of the machine, for an owner in another network namespace.
         Returns the instance. Raises UsageError, or Refused if it has another owner or is one too
         many. Then nothing has changed.
         """
         service.check()
         self._members.author.check_may_write()
-        known = self._registrations.get((service.name, service.port))
+        own_address = normal_host(service.address or host)
+        if not (own_address or self._host):
+            restored = self._registrations.get((None, service.key))
+            self._host = self.find_host(restored.entry.address if restored else "")
+        address = own_address or self._host
+        known = self._registrations.get((owner, service.key))
+        is_new = known is None
         if known is None:
-            if len(self._registrations) >= INSTANCES_MAX:
-                raise Refused(f"too many instances on this machine (at most {INSTANCES_MAX})")
-            known = _Registration(
-                Entry(service.name, service.port, "", State.STARTING, now.wall_ms)
-            )
-            self._registrations[service.name, service.port] = known
-        elif known.owner is not None and known.owner is not owner:
-            raise Refused(
-                f"{service.name} on port {service.port} is already registered on this machine",
-                hint=f"scuttled services {service.name}",
-            )
+            entry = Entry(service.name, service.port, address, State.STARTING, now.wall_ms)
+            known = self._claim(entry._replace(own_address=bool(own_address)))
+            self._registrations[owner, service.key] = known
 
         before = known.entry
-        known.owner = owner
-        known.follows_host = not service.address
-        known.due_s = now.mono_s + MISSED_MAX * service.timeout_ms / 1000
-        if known.follows_host and not self._host:
-            self._host = self.find_host(before.address)
+        known.due_s = (
+            now.mono_s + MISSED_MAX * max(service.timeout_ms, service.interval_ms, 1000) / 1000
+        )
         known.entry = before._replace(
-            address=normal_ip(service.address) or self._host,
             tags=tuple(dict.fromkeys(service.tags)),
             fail_open=service.fail_open,
+            meta=tuple(sorted(service.meta)),
+            own_address=bool(own_address),
         )
+        self._move(known, address, now)
         if draining:
             self._enter(known, State.DRAINING, "it is being stopped", now)
         else:
             if before.state is State.DRAINING:  # a new process, after a restart of the daemon
                 self._enter(known, State.STARTING, "", now)
             if passed is not None and not known.has_moved:
-                self._count(known, passed, reason(why) or "its check failed", now)
+                self._count(known, service, passed, reason(why) or "its check failed", now)
         known.has_moved = False
-        self._publish(now, has_changed=known.entry != before)
+        self._publish(now, has_changed=is_new or known.entry != before)
         return known.entry
 
-    def _count(self, known: _Registration, passed: bool, why: str, now: Instant) -> None:
+    def _claim(self, entry: Entry) -> _Registration:
+        """Remove and return the registration that `entry` continues, or return a new one."""
+        same = (key for key, known in self._registrations.items() if known.entry.key == entry.key)
+        if key := next(same, None):
+            if key[0] is not None:
+                raise Refused(
+                    f"{entry.name} on port {entry.port} is already registered on this machine, "
+                    f"at {entry.address}",
+                    hint=f"scuttled services {entry.name}",
+                )
+            return self._registrations.pop(key)
+        key = (None, (entry.name, entry.port, ""))
+        if key in self._registrations and not entry.own_address:  # the machine has moved
+            return self._registrations.pop(key)
+        if len(self._registrations) >= INSTANCES_MAX:
+            raise Refused(f"too many instances on this machine (at most {INSTANCES_MAX})")
+        return _Registration(entry)
+
+    def _move(self, known: _Registration, address: str, now: Instant) -> None:
+        """Give an instance an address. Checks of another one say nothing about it."""
+        if known.entry.address != address:
+            known.entry = known.entry._replace(address=address)
+            known.has_moved, known.streak = True, 0
+            if known.entry.state is State.PASSING:
+                self._enter(known, State.STARTING, "", now)
+
+    def _count(
+        self, known: _Registration, service: Service, passed: bool, why: str, now: Instant
+    ) -> None:
         """Change the state of an instance as the result of a check demands."""
         entry = known.entry
         known.entry = entry._replace(restored=False)
-        if passed == (entry.state is State.PASSING) and entry.state is not State.STARTING:
-            known.contrary = 0
-            return
-        known.contrary += 1
-        # A restored state may be hours old, so one failure ends it.
-        is_enough = known.contrary >= RESULTS_IN_A_ROW or (entry.restored and not passed)
-        if entry.state is State.STARTING:
-            if passed:
+        known.streak = max(known.streak, 0) + 1 if passed else min(known.streak, 0) - 1
+        is_starting = entry.state is State.STARTING
+        if passed:
+            if known.streak >= (service.successes or (1 if is_starting else IN_A_ROW)):
                 self._enter(known, State.PASSING, "", now)
-            elif is_enough and (not entry.why or known.reasons < REASONS_MAX):
+        # A restored state may be hours old, so one failure ends it.
+        elif -known.streak >= service.failures or entry.restored:
+            if not is_starting:
+                self._enter(known, State.FAILING, why, now)
+            elif not entry.why or known.reasons < REASONS_MAX:
                 # "HTTP 404" replaces "connection refused". Later words may differ each time.
                 if why.split()[:1] != entry.why.split()[:1]:
                     known.reasons += 1
                     known.entry = known.entry._replace(why=why)
-        elif is_enough:
-            self._enter(known, *((State.PASSING, "") if passed else (State.FAILING, why)), now)
 
     def _enter(self, known: _Registration, state: State, why: str, now: Instant) -> None:
-        known.contrary = 0
+        known.streak = 0
         if known.entry.state is not state:
             known.entry = known.entry._replace(
                 state=state, since=now.wall_ms, why=why, restored=False
             )
 
-    def remove(self, owner: object, now: Instant, only: tuple[str, int] | None = None) -> int:
-        """End the instances of an owner, or `only` the one of that name and port. Returns how many.
+    def remove(self, owner: object, now: Instant, only: tuple[str | int, ...] = ()) -> int:
+        """End the instances of an owner, or `only` those whose `Service.key` begins so.
 
-        A daemon that stops keeps them for its next run.
+        Returns how many. A daemon that stops keeps them for its next run.
         """
-        if self._members.is_stopping and only is None:
+        if self._members.is_stopping and not only:
             return 0
-        keys = [key for key, known in self._registrations.items() if known.owner is owner]
-        keys = [key for key in keys if only in (None, key)]
+        keys = [key for key in self._registrations if key[0] is owner]
+        keys = [key for key in keys if key[1][: len(only)] == only]
         for key in keys:
             del self._registrations[key]
         self._publish(now, has_changed=bool(keys))
@@ -197,17 +222,16 @@ class Registrations:
         if self._host:
             self._host = self.find_host(self._host)
         for key, known in list(self._registrations.items()):
-            if known.follows_host and known.entry.address != self._host:
-                known.entry, known.has_moved = known.entry._replace(address=self._host), True
-                if known.entry.state is State.PASSING:
-                    self._enter(known, State.STARTING, "", now)
-            if known.owner is None and is_first:
+            is_owned = key[0] is not None
+            if is_owned and not known.entry.own_address:
+                self._move(known, self._host, now)
+            if not is_owned and is_first:
                 known.due_s = now.mono_s + RESTART_S
             elif paused_s > STALLED_S:
                 known.due_s += paused_s
             elif now.mono_s >= known.due_s:
                 known.due_s = inf
-                if known.owner is None:
+                if not is_owned:
                     del self._registrations[key]
                 elif known.entry.state is State.PASSING:
                     self._enter(known, State.FAILING, "its checks are not reported", now)
@@ -225,7 +249,7 @@ class Registrations:
     def flush(self) -> bool:
         """Let the next `announce` write all changes. Returns whether there were any."""
         self.is_behind = False
-        listed = [entry.to_json() for entry in self.entries]
+        listed = write_entries(self.entries)
         has_changed = listed != self._members.services
         self._members.services = listed
         return has_changed

@@ -5,7 +5,15 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from scuttled.api.rows import ServiceRow
-from scuttled.api.services import INTERVAL_MS, Instance, Service, check_service_name
+from scuttled.api.services import (
+    IN_A_ROW,
+    INTERVAL_MS,
+    Instance,
+    Meta,
+    Service,
+    check_service_name,
+    normal_host,
+)
 from scuttled.core.node.node import Node
 from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.operation import (
@@ -18,10 +26,18 @@ from scuttled.daemon.control.operation import (
     Stream,
     control_operation,
     flag,
+    invalid,
 )
 from scuttled.errors import Unavailable
 
 ROWS_MAX = 1000  # in one part of the stream
+
+
+def _pairs(name: str, value: object) -> Meta:
+    """Check a map. Some languages send an empty one as a list."""
+    if not isinstance(value, dict) and value != []:
+        raise invalid(name, value, "a map of texts")
+    return tuple(value.items()) if isinstance(value, dict) else ()
 
 
 @control_operation(writes=DAEMON)
@@ -35,6 +51,10 @@ def register(
     tags: Sequence[str] = (),
     interval_ms: int = INTERVAL_MS,
     fail_open: bool = False,
+    meta: Annotated[Meta, _pairs] = (),
+    check_timeout_ms: int = 0,
+    successes: int = 0,
+    failures: int = IN_A_ROW,
     passed: Annotated[bool | None, flag] = None,
     why: str = "",
     draining: bool = False,
@@ -43,7 +63,10 @@ def register(
     """Register an instance for as long as this connection lasts, and report a check of it. The
     server reads `with_process`."""
     node, daemon, now = context
-    service = Service(name, port, address, tuple(tags), interval_ms, fail_open)
+    service = Service(
+        name, port, address, tuple(tags), interval_ms, fail_open,
+        meta, check_timeout_ms, successes, failures,
+    )  # fmt: skip
     entry = node.registrations.report(
         connection, service, now, passed=passed, why=why, draining=draining
     )
@@ -53,9 +76,12 @@ def register(
 
 
 @control_operation(writes=DAEMON)
-def deregister(context: Context, connection: object, *, name: str, port: int) -> Answer:
-    """End an instance that this connection has registered."""
-    removed = context.node.registrations.remove(connection, context.now, (name, port))
+def deregister(
+    context: Context, connection: object, *, name: str, port: int, address: str = ""
+) -> Answer:
+    """End an instance that this connection has registered; without `address`, at any address."""
+    only = (name, port, normal_host(address) or address) if address else (name, port)
+    removed = context.node.registrations.remove(connection, context.now, only)
     return Answer({"removed": bool(removed)})
 
 

@@ -21,8 +21,7 @@ def test_an_entry_is_read_as_it_was_written():
 @given(st.sampled_from(Entry._fields), anything)
 def test_whatever_a_peer_writes_is_left_out_or_valid(field, value):
     for entry in read_entries([{**VALID.to_json(), field: value}, value]):
-        Service(entry.name, entry.port, entry.address).check()
-        assert all(tag.isascii() and "." not in tag for tag in entry.tags)
+        Service(entry.name, entry.port, entry.address, entry.tags, meta=entry.meta).check()
         assert not any(char in entry.why for char in "\n\r\x1b")
 
 
