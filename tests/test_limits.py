@@ -120,12 +120,25 @@ ROWS = {
         "system.transport.certificates.FILE_BYTES_MAX",
     ],
     "a chain of certificates": ["system.transport.rehearsal.CHAIN_BYTES_MAX"],
-    "the path of an HTTP check": ["system.service_checks.PATH_CHARS_MAX"],
+    "the path of an HTTP check; its headers": [
+        "system.service_checks.PATH_CHARS_MAX",
+        "system.service_checks.HEADERS_CHARS_MAX",
+    ],
+    "a tag; one `name=value` of metadata": [
+        "api.services.TAG_BYTES_MAX",
+        "api.services.PAIR_BYTES_MAX",
+    ],
+    "metadata of an instance: names; size": [
+        "api.services.META_MAX",
+        "api.services.META_BYTES_MAX",
+    ],
+    "tags and metadata of one machine, as JSON": ["core.services.registrations.DATA_BYTES_MAX"],
+    "results in a row that change a state": ["api.services.IN_A_ROW_MAX"],
     "instances of services on one machine; tags of each": [
         "api.services.INSTANCES_MAX",
         "api.services.TAGS_MAX",
     ],
-    "the interval of a service's checks": ["api.services.INTERVAL_MS_MAX"],
+    "the interval or timeout of a service's checks": ["api.services.INTERVAL_MS_MAX"],
     "rules of each kind": ["config.settings.RULES_MAX"],
     "a name: of a node or a cluster; in a certificate": [
         "config.settings.LABEL_CHARS_MAX",

@@ -110,7 +110,7 @@ class DeferredSignals:
         try:
             self._child = child = Child(
                 argv,
-                shares_terminal=_is_in_foreground(),
+                shares_terminal=is_in_foreground(),
                 stdin=PIPE,
                 stdout=output,
                 stderr=None if output is None else STDOUT,
@@ -221,7 +221,7 @@ class DeferredSignals:
         self.check()
 
 
-def _is_in_foreground() -> bool:
+def is_in_foreground() -> bool:
     """Return True if our process group is in the foreground of the controlling terminal."""
     try:
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY | os.O_CLOEXEC)

@@ -13,17 +13,19 @@ import os
 import select
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from threading import Thread
 from typing import Self, TypedDict, Unpack
 
 from scuttled.api.protocol import Fields
-from scuttled.api.services import INTERVAL_MS, WHY_CHARS_MAX, Service, State
+from scuttled.api.services import IN_A_ROW, INTERVAL_MS, WHY_CHARS_MAX, Service, State
 from scuttled.client.connection import BlockingConnection, connect, unreachable
 from scuttled.errors import ScuttledError, TimedOut, Unavailable, UsageError
+from scuttled.system.children import Guard
+from scuttled.system.machine import local_addresses, network_id
 from scuttled.system.service_checks import KILL_WAIT_S, Check, pause_s
-from scuttled.util.address import Address
+from scuttled.util.address import Address, is_loopback
 from scuttled.util.units import SECONDS_MAX
 
 DRAIN_S = 5.0  # by default: the time for all clients to stop using an instance
@@ -42,6 +44,58 @@ class Options(TypedDict, total=False):
     interval: float
     fail_open: bool
     drain: float
+    https: str
+    headers: Mapping[str, str]
+    check_at: str
+    check_timeout: float
+    successes: int
+    failures: int
+    meta: Mapping[str, str]
+
+
+_KINDS: dict[tuple[str, ...], tuple[type, str]] = {
+    ("address", "http", "https", "check", "check_at"): (str, "a string"),
+    ("headers", "meta"): (Mapping, "a dict of strings"),
+    ("successes", "failures"): (int, "a whole number"),
+    ("fail_open",): (bool, "True or False"),
+}
+
+
+def _read_options(name: str, port: int, options: Options) -> tuple[Service, Check]:
+    """Return what some options describe. Raises UsageError, or TypeError for an unknown one."""
+    if unknown := options.keys() - Options.__optional_keys__:
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    for word, value in options.items():
+        for words, (kind, expected) in _KINDS.items():
+            if word in words and not isinstance(value, kind):
+                raise UsageError(f"invalid {word} {value!r:.80}: expected {expected}")
+        if word in ("interval", "drain", "check_timeout"):
+            if not (isinstance(value, int | float) and 0 <= value <= SECONDS_MAX):
+                raise UsageError(f"invalid {word} {value!r:.40}: expected a number of seconds")
+    if isinstance(tags := options.get("tags", ()), str):
+        raise UsageError(f"invalid tags {tags!r:.80}: expected a list, as [{tags!r:.80}]")
+    service = Service(
+        name,
+        port,
+        options.get("address", ""),
+        tuple(tags),
+        round(options.get("interval", INTERVAL_MS / 1000) * 1000),
+        options.get("fail_open", False),
+        tuple(options.get("meta", {}).items()),
+        round(options.get("check_timeout", 0) * 1000),
+        options.get("successes", 0),
+        options.get("failures", IN_A_ROW),
+    )
+    service.check()
+    check = Check(
+        options.get("http", ""),
+        options.get("check", ""),
+        options.get("https", ""),
+        tuple(options.get("headers", {}).items()),
+        options.get("check_at", ""),
+    )
+    check.validate()
+    return service, check
 
 
 class Registration:
@@ -60,27 +114,8 @@ class Registration:
         **options: Unpack[Options],
     ) -> None:
         """Prepare it for the first daemon of `paths` that answers. Raises UsageError."""
-        if unknown := options.keys() - Options.__optional_keys__:
-            raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-        tags = options.get("tags", ())
-        if isinstance(tags, str):
-            raise UsageError(f"invalid tags {tags!r:.80}: expected a list, as [{tags!r:.80}]")
-        interval_s = options.get("interval", INTERVAL_MS / 1000)
+        self._service, self._check = _read_options(name, port, options)
         self._drain_s = options.get("drain", DRAIN_S)
-        for word, seconds in (("interval", interval_s), ("drain", self._drain_s)):
-            if not (isinstance(seconds, int | float) and 0 <= seconds <= SECONDS_MAX):
-                raise UsageError(f"invalid {word} {seconds!r:.40}: expected a number of seconds")
-        address, fail_open = options.get("address", ""), options.get("fail_open", False)
-        http, command = options.get("http", ""), options.get("check", "")
-        for word, text in (("address", address), ("http", http), ("check", command)):
-            if not isinstance(text, str):
-                raise UsageError(f"invalid {word} {text!r:.80}: expected a string")
-        if not isinstance(fail_open, bool):
-            raise UsageError(f"invalid fail_open {fail_open!r:.40}: expected True or False")
-        self._service = Service(name, port, address, (*tags,), round(interval_s * 1000), fail_open)
-        self._service.check()
-        self._check = Check(http, command)
-        self._check.validate()
 
         self.state = UNREGISTERED
         """`starting`, `passing`, `failing` or `draining` by the daemon, or `unregistered`."""
@@ -94,6 +129,8 @@ class Registration:
         self._connection: BlockingConnection | None = None
         self._drained_s: float | None = None  # when draining ends (monotonic); None before it
         self._is_closed = False
+        self._guard = Guard()
+        self._network: Fields = {}  # the fields that tell the daemon where this process is
         self._thread: Thread | None = None
         # A byte on this pair ends the present wait of the thread. It exists while that runs.
         self._wakeup: tuple[socket.socket, ...] = ()
@@ -164,6 +201,7 @@ class Registration:
             connection.abort(Unavailable("the registration was closed"))
         if self._thread is not None and self._thread.is_alive():
             self._thread.join(2 * KILL_WAIT_S)
+        self._guard.close()
         for end in self._wakeup:
             end.close()
         self.state, self.why = UNREGISTERED, ""
@@ -197,15 +235,21 @@ class Registration:
         is_due = True  # False after an interrupted sleep: the report then deals with the cause
         while True:
             began_s = time.monotonic()
-            why = None
-            if is_due and self._drained_s is None:
-                address = Address(answer["check_at"], service.port)
-                timeout_s = service.timeout_ms / 1000
-                why = self._check.run_blocking(address, timeout_s, self._interrupts())
+            why = self._run_check(answer) if is_due and self._drained_s is None else None
             answer = self._report(why)
             starting_for_s = began_s - connected_s if self.state == State.STARTING else None
             due_s = began_s + pause_s(service.interval_ms / 1000, starting_for_s)
             is_due = self._sleep(due_s - time.monotonic())
+
+    def _run_check(self, answer: Fields) -> str | None:
+        """Check the instance where the daemon has listed it. Returns as `Check.run_blocking`."""
+        service, check = self._service, self._check
+        address = Address(answer["check_at"], service.port)
+        if answer.get("other_network") and is_loopback(address.host):
+            if not (service.address or check.at or check.command):
+                return "its network namespace has no address that others can reach"
+        timeout_s = service.timeout_ms / 1000
+        return check.run_blocking(address, timeout_s, self._interrupts(), self._guard)
 
     def _interrupts(self) -> list[int]:
         """Return the descriptors that end a wait. The daemon sends nothing unasked but its end."""
@@ -233,14 +277,18 @@ class Registration:
             raise Unavailable("the registration was closed")
         is_draining = self._drained_s is not None
         fields = {**self._service._asdict(), "draining": is_draining, "with_process": True}
-        fields["meta"] = dict(self._service.meta)
+        if why != "":  # while checks pass, the listed address is still there
+            self._network = {"network": network_id(), "addresses": local_addresses()}
+        fields |= {**self._network, "meta": dict(self._service.meta)}
         if why is not None:
             fields |= {"passed": not why, "why": why[:WHY_CHARS_MAX]}
         try:
             with connection.locked():
                 answer = connection.answer(connection.ask("register", fields, timeout_s), timeout_s)
+            if "other_network" not in answer and (ignored := _ignored_by_0_3(self._service)):
+                raise UsageError(f"it would ignore {ignored}")
         except UsageError as error:  # the fields are valid, so the daemon does not know them
-            message = f"the daemon is too old to register services: {error.message}"
+            message = f"the daemon is too old to register this service: {error.message}"
             raise UsageError(message, hint="upgrade scuttled, and restart the daemon") from None
         self._set_state(answer["state"], answer["why"])
         return answer
@@ -266,3 +314,13 @@ class Registration:
         if (state, why) != (self.state, self.why) and not self._is_over:
             self.state, self.why = state, why
             self.on_change()
+
+
+def _ignored_by_0_3(service: Service) -> str:
+    """Name the options of a service that a daemon of release 0.3 accepts without effect."""
+    used = {
+        "the metadata": bool(service.meta),
+        "the numbers of results": (service.successes, service.failures) != (0, IN_A_ROW),
+        "a check timeout beyond the interval": service.timeout_ms > max(service.interval_ms, 1000),
+    }
+    return " and ".join(filter(used.get, used))

@@ -1,5 +1,6 @@
 """The IP address under which the services of this machine are listed, unless they name one."""
 
+from collections.abc import Iterable
 from contextlib import suppress
 
 from scuttled.api.services import normal_ip
@@ -15,26 +16,47 @@ LOOPBACK = "127.0.0.1"
 def find_host(node: Node, environment: Environment, previous: str) -> str:
     """Return the address at which other machines most likely reach this one.
 
-    That is one at which they dial the daemon, else the one from which it dials them. The `previous`
-    one stays while it is still dialled, or there are no links, as after a start.
+    That is the advertised one, else one of its own at which they dial the daemon, else the one from
+    which it dials them. Another dialled address may be that of a load balancer, which forwards no
+    other port. The `previous` one stays while it is still dialled, or there are no links, as after
+    a start.
     """
-    addresses = node.addresses
-    dialled = []
-    for text in addresses.offered():
-        with suppress(ConfigError):
-            if host := normal_ip(parse_address(text).host):
-                dialled.append(host)
-    if dialled:
-        return previous if previous in dialled else dialled[0]
+    if advertised := _ips([node.addresses.advertise]):
+        return advertised[0]
+    dialled = list(filter(environment.has_address, _ips(node.addresses.offered())))
+    if previous in dialled:
+        return previous
+    for host in dialled:  # with ip_nonlocal_bind, `has_address` is true of any
+        if is_loopback(host) or host in environment.local_addresses():
+            return host
     if previous and not is_loopback(previous):
         if not node.links or environment.has_address(previous):
             return previous
-    listening = [normal_ip(parse_address(text).host) for text in addresses.listen]
-    local = environment.local_addresses()
-    candidates = [*listening, *seen_hosts(node.links.values()), *local]
+    return _interface_host(node, environment)
+
+
+def local_host(node: Node, environment: Environment, host: str) -> str:
+    """Return where a service is checked that is listed at `host`, the address of this machine.
+
+    That is `host`, unless the operator has declared NAT, by advertising an address of no interface.
+    """
+    if environment.has_address(host) or host not in _ips([node.addresses.advertise]):
+        return host
+    return _interface_host(node, environment)
+
+
+def _interface_host(node: Node, environment: Environment) -> str:
+    """Return the address of an interface, if possible of one that leads to peers."""
+    links, local = node.links.values(), environment.local_addresses()
+    ends = sorted(link.ends.local for link in links)
+    candidates = [*_ips(node.addresses.listen), *seen_hosts(links), *ends, *local]
     return next((host for host in candidates if host in local), LOOPBACK)
 
 
-def local_host(environment: Environment, host: str) -> str:
-    """Return where this machine checks a service that is listed at `host`, which NAT may hide."""
-    return host if environment.has_address(host) else LOOPBACK
+def _ips(addresses: Iterable[str]) -> list[str]:
+    """Return those hosts of some addresses that are IP addresses."""
+    hosts = []
+    for text in filter(None, addresses):
+        with suppress(ConfigError):
+            hosts.append(normal_ip(parse_address(text).host))
+    return list(filter(None, hosts))

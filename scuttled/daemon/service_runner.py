@@ -10,15 +10,16 @@ from collections.abc import Iterable
 
 import trio
 
-from scuttled.api.services import INSTANCES_MAX, State
+from scuttled.api.services import INSTANCES_MAX, LocalKey, State
 from scuttled.config.settings import Config, ServiceRule
+from scuttled.core.node.node import Node
 from scuttled.core.notices import Problem
 from scuttled.core.services.entries import Entry
-from scuttled.core.services.registrations import Registrations
 from scuttled.daemon.service_host import local_host
 from scuttled.errors import Refused
+from scuttled.system.children import Guard
 from scuttled.system.environment import Environment
-from scuttled.system.service_checks import Check, pause_s
+from scuttled.system.service_checks import pause_s
 from scuttled.util.address import Address
 
 logger = logging.getLogger(__name__)
@@ -33,19 +34,19 @@ CHECK_FILES_MAX = INSTANCES_MAX + 4 * STARTS_AT_ONCE
 class ServiceRunner:
     """The configured services and their checks."""
 
-    def __init__(
-        self, config: Config, registrations: Registrations, environment: Environment
-    ) -> None:
+    def __init__(self, config: Config, node: Node, environment: Environment) -> None:
         self._socket = config.socket
         self._rules = config.service
-        self._registrations = registrations
+        self._node = node
+        self._registrations = node.registrations
+        self._guard = Guard()
         self._environment = environment
         self._starting = trio.CapacityLimiter(STARTS_AT_ONCE)
         self._nursery: trio.Nursery | None = None  # None unless `keep_running` runs
         self._running: dict[ServiceRule, trio.CancelScope] = {}
         self._refusals: dict[ServiceRule, str] = {}
-        # The last line about each instance, by name and port, and whether it was a problem.
-        self._logged: dict[tuple[str, int], tuple[str, bool]] = {}
+        # The last line about each instance, and whether it was a problem.
+        self._logged: dict[LocalKey, tuple[str, bool]] = {}
 
     async def keep_running(self) -> None:
         """Check the services until cancelled. Then end the checks and wait for them."""
@@ -55,6 +56,7 @@ class ServiceRunner:
                 await trio.sleep_forever()
         finally:
             self._nursery = None
+            self._guard.close()
 
     def configure(self, rules: Iterable[ServiceRule]) -> None:
         """Replace the services. Those that did not change are not touched."""
@@ -75,16 +77,18 @@ class ServiceRunner:
     async def _keep_checking(self, rule: ServiceRule, scope: trio.CancelScope) -> None:
         """Register one service and check it, until `scope` is cancelled."""
         environment, service = self._environment, rule.service
-        check = Check(rule.http, rule.check)
+        check = rule.health_check
         with scope:
             entry = await self._register(rule, scope)
             registered_s = trio.current_time()
             while True:
                 began_s = trio.current_time()
-                host = entry.address if rule.address else local_host(environment, entry.address)
+                host = entry.address
+                if not rule.address:
+                    host = local_host(self._node, environment, host)
                 address, timeout_s = Address(host, rule.port), service.timeout_ms / 1000
                 why = await environment.check_service(
-                    check, address, timeout_s, self._socket, self._starting
+                    check, address, timeout_s, self._socket, self._starting, self._guard
                 )
                 if scope.cancel_called:  # a report would bring a removed instance back
                     return
@@ -117,28 +121,33 @@ class ServiceRunner:
         """Return a problem for each instance that fails, or is configured but not registered."""
         wall_ms = self._environment.now().wall_ms
         found = [
-            (each.name, each.port, _describe(each))
+            (each.given_key, _describe(each))
             for each in self._registrations.entries
             if _is_problem(each, wall_ms)
         ]
-        found += [(rule.name, rule.port, f"{rule}: {why}") for rule, why in self._refusals.items()]
+        found += [(rule.service.key, f"{rule}: {why}") for rule, why in self._refusals.items()]
         return [
-            Problem("service", words, f"scuttled services {name}", about=f"{name}:{port}")
-            for name, port, words in found
+            Problem(
+                "service",
+                words,
+                f"scuttled services {name}",
+                about=f"{name}:{port} {address}".strip(),
+            )
+            for (name, port, address), words in found
         ]
 
     def log_changes(self) -> None:
         """Log each instance whose state has changed since the last call."""
         wall_ms = self._environment.now().wall_ms
         lines = {
-            (entry.name, entry.port): (_describe(entry), _is_problem(entry, wall_ms))
+            entry.given_key: (_describe(entry), _is_problem(entry, wall_ms))
             for entry in self._registrations.entries
         }
         for key, (line, is_problem) in lines.items():
             if self._logged.get(key) != (line, is_problem):
                 logger.log(logging.WARNING if is_problem else logging.INFO, "%s", line)
-        for name, port in sorted(self._logged.keys() - lines.keys()):
-            logger.info("service %s on port %d has left", name, port)
+        for key in sorted(self._logged.keys() - lines.keys()):
+            logger.info("%s has left", _title(*key))
         self._logged = lines
 
 
@@ -148,6 +157,10 @@ def _is_problem(entry: Entry, wall_ms: int) -> bool:
     return entry.state is State.FAILING
 
 
+def _title(name: str, port: int, address: str) -> str:
+    return f"service {name} on port {port}" + (f" of {address}" if address else "")
+
+
 def _describe(entry: Entry) -> str:
     why = f": {entry.why}" if entry.why else ""
-    return f"service {entry.name} on port {entry.port} is {entry.state}{why}"
+    return f"{_title(*entry.given_key)} is {entry.state}{why}"

@@ -13,7 +13,7 @@ from subprocess import DEVNULL as DEVNULL
 from subprocess import PIPE as PIPE
 from subprocess import STDOUT as STDOUT
 from subprocess import Popen, TimeoutExpired
-from threading import Lock
+from threading import Event, Lock
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
@@ -22,6 +22,7 @@ from weakref import WeakSet
 STOP_SIGNALS = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5.0))
 POLL_S = 0.02  # interval of checks whether it has ended
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
+PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36  # of prctl(2)
 
 
 class Child(Popen[bytes]):
@@ -36,7 +37,7 @@ class Child(Popen[bytes]):
         """
         self.shares_terminal = shares_terminal
         group = None if shares_terminal or options.get("start_new_session") else 0
-        with _reaping if os.getpid() == 1 else nullcontext():
+        with _reaping if os.getpid() == 1 or _adopts_orphans.is_set() else nullcontext():
             super().__init__(argv, process_group=group, **options)
             _children.add(self)
 
@@ -49,6 +50,15 @@ class Child(Popen[bytes]):
         """Send a signal to the group, if a process of it is left."""
         with suppress(ProcessLookupError):
             os.kill(self.target, sig)
+
+    def has_processes(self) -> bool:
+        """Return whether a process of its group is left. Zombies count."""
+        try:
+            with suppress(PermissionError):
+                os.kill(self.target, 0)
+        except ProcessLookupError:
+            return False
+        return True
 
     def finish(self, value: bytes, within_s: float | None) -> int | None:
         """Write `value` to its standard input, and return its exit code, as a shell reports it.
@@ -103,6 +113,81 @@ class Child(Popen[bytes]):
 _children: WeakSet[Child] = WeakSet()
 # Keeps `reap_orphans` from taking the exit code of a child that another thread is starting.
 _reaping = Lock()
+_adopts_orphans = Event()
+
+
+class Guard:
+    """Signals the groups of some children if this process is killed. Threads may share it.
+
+    It is a shell that reads lists of groups from a pipe, and acts on the last when the pipe ends.
+    The kernel's signal for the death of a parent reaches only one process, and none that has
+    changed its user or gained capabilities.
+    """
+
+    _SCRIPT = """trap '' HUP INT TERM; while read -r line; do groups=$line; done
+        kill -s "$1" -- $groups; kill -s CONT -- $groups"""
+
+    def __init__(self, number: int = signal.SIGKILL) -> None:
+        self._argv = ["/bin/sh", "-c", self._SCRIPT, "scuttled-guard", str(int(number))]
+        self._shell: Child | None = None  # None until it is needed
+        self._targets: set[int] = set()
+        self._lock = Lock()
+
+    def open(self) -> bool:
+        """Start the shell, unless it runs. Returns False if that is not possible."""
+        with self._lock, suppress(OSError):
+            if self._shell is None or self._shell.poll() is not None:
+                self.close()
+                self._shell = Child(
+                    self._argv, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, bufsize=0,
+                    cwd="/", env={}, start_new_session=True,
+                )  # fmt: skip
+                self._send()
+        return self._shell is not None
+
+    def start(self, argv: Sequence[str], **options: Any) -> Child:
+        """Start a `Child`, and guard it until `release`."""
+        self.open()
+        child = Child(argv, **options)
+        with self._lock:
+            self._targets.add(child.target)
+            self._send()
+        return child
+
+    def release(self, child: Child) -> None:
+        with self._lock:
+            self._targets.discard(child.target)
+            self._send()
+
+    def _send(self) -> None:
+        if (shell := self._shell) is not None and shell.stdin and shell.poll() is None:
+            try:
+                os.set_blocking(fd := shell.stdin.fileno(), False)
+                os.write(fd, f"{' '.join(map(str, self._targets))}\n".encode())
+            except OSError:  # the ids of an outdated list may come to be those of other groups
+                self.close()
+
+    def close(self) -> None:
+        """End the shell. It signals nothing."""
+        shell, self._shell = self._shell, None
+        if shell is not None:
+            with shell:
+                if shell.poll() is None:
+                    shell.kill()
+
+
+def prctl(option: int, value: int) -> None:
+    """Set a property of this process, unless Python was built without ctypes."""
+    with suppress(ImportError, OSError, AttributeError):
+        import ctypes
+
+        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value))
+
+
+def adopt_orphans() -> None:
+    """Inherit the processes that descendants leave behind. Call `reap_orphans` from then on."""
+    _adopts_orphans.set()
+    prctl(PR_SET_CHILD_SUBREAPER, 1)
 
 
 def _stop_steps(target: int) -> Iterator[None]:

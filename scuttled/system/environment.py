@@ -23,7 +23,7 @@ import trio
 from scuttled.api.services import WHY_CHARS_MAX
 from scuttled.config.settings import Config
 from scuttled.system import systemd, threads
-from scuttled.system.children import BOOT_ID, DEVNULL, PIPE, POLL_S, Child, scuttled_command
+from scuttled.system.children import BOOT_ID, DEVNULL, PIPE, POLL_S, Child, Guard, scuttled_command
 from scuttled.system.machine import local_addresses, read_clocks, read_proc
 from scuttled.system.service_checks import Check
 from scuttled.system.signals import Signals
@@ -154,6 +154,7 @@ class Environment:
         timeout_s: float,
         control_socket: str,
         limiter: trio.CapacityLimiter,
+        guard: Guard | None = None,
     ) -> str:
         """Run a health check. Returns "" if it passes, or else the reason.
 
@@ -163,7 +164,7 @@ class Environment:
         env = {}
         if check.command:
             env = {**self._variables_for_children(), "SCUTTLED_SOCKET": control_socket}
-        why = await check.run(address, timeout_s, _TrioWaiter(limiter), env)
+        why = await check.run(address, timeout_s, _TrioWaiter(limiter), env, guard)
         return self.with_sandbox(why, WHY_CHARS_MAX) if why and check.command else why
 
     def _variables_for_children(self) -> dict[str, str]:

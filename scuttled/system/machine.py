@@ -66,6 +66,14 @@ def local_addresses() -> list[str]:
     ]
 
 
+def network_id() -> int:
+    """Return the inode of this thread's network namespace, or 0 if /proc does not show it."""
+    try:
+        return Path("/proc/thread-self/ns/net").stat().st_ino
+    except OSError:
+        return 0
+
+
 def _ipv4() -> Iterator[str]:
     """Yield the IPv4 addresses of all interfaces that are up."""
     table = array.array("B", bytes(_IFREQ_BYTES * _INTERFACES_MAX))

@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -20,6 +21,7 @@ from scuttled.errors import Refused, UsageError
 SERVER = """
 import os, signal
 numbers = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1}
+numbers |= {signal.SIGQUIT, signal.SIGTTIN, signal.SIGTTOU, signal.SIGALRM, signal.SIGRTMIN}
 signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
 print(os.getpid(), flush=True)
 while (number := signal.sigwait(numbers)) != signal.SIGTERM:
@@ -27,6 +29,7 @@ while (number := signal.sigwait(numbers)) != signal.SIGTERM:
 raise SystemExit(7)
 """
 CHILD = ("--", sys.executable, "-c", SERVER)
+SCRIPT = ("--", "sh", "-c", '"$@"; echo', "sh", *CHILD[1:])
 PASSING = ("--check", "true", "--interval", "1h", "--drain", "1h")
 
 
@@ -97,6 +100,84 @@ def test_a_killed_register_leaves_neither_its_instance_nor_its_child(shared, reg
     until(lambda: not is_running(pid))
 
 
+def test_any_signal_reaches_the_child(shared, register):
+    web = register(shared, *PASSING, *CHILD)
+    web.line()
+    for number in (signal.SIGTTIN, signal.SIGTTOU, signal.SIGALRM, signal.SIGRTMIN):
+        web.process.send_signal(number)
+        assert web.line() == number.name
+    becomes(shared, "web", "passing")
+
+
+def test_it_sends_the_stop_signal_and_outlives_a_server_behind_a_script(shared, register):
+    web = register(shared, "--check", "true", "--drain", "1ms", "--stop-signal", "usr1", *SCRIPT)
+    pid = int(web.line())
+    web.process.terminate()
+    assert web.line() == "SIGUSR1"
+    until(lambda: "waiting for the rest" in web.said())
+    assert web.process.poll() is None
+    web.process.terminate()
+    assert web.process.wait(PATIENCE_S) == 128 + signal.SIGUSR1
+    assert not is_running(pid)
+
+
+def test_a_command_that_ends_by_itself_is_reported_and_leaves_nothing(shared, register):
+    web = register(shared, *PASSING, "--", "sh", "-c", "sleep 1000 & echo $!")
+    pid = int(web.line())
+    assert web.process.wait(PATIENCE_S) == 0
+    assert "'sh' has ended with code 0; a server must stay in the foreground" in web.said()
+    assert not is_running(pid)
+
+
+def hanging(file):
+    """Return a check that writes the id of its child, once its owner reads its output."""
+    return f"seq 100000; sleep 1000 & echo $! >{file}~; mv {file}~ {file}; wait"
+
+
+def test_a_killed_register_leaves_no_process_of_a_script_or_a_check(shared, register, tmp_path):
+    file = tmp_path / "pid"
+    web = register(shared, "--check", hanging(file), "--check-timeout", "1h", *SCRIPT)
+    until(file.exists)
+    pids = int(web.line()), int(file.read_text())
+    web.process.kill()
+    until(lambda: not any(map(is_running, pids)))
+
+
+def test_a_killed_daemon_leaves_no_process_of_a_check(fleet, tmp_path):
+    file = tmp_path / "pid"
+    rules = f'[{{"name": "web", "port": 80, "check": "{hanging(file)}", "check_timeout": "1h"}}]'
+    daemon = fleet.daemon(env={"SCUTTLED_SERVICE": rules})
+    until(file.exists)
+    daemon.kill9()
+    until(lambda: not is_running(int(file.read_text())))
+
+
+@pytest.mark.parametrize("locale", ["LANG=C", "LC_CTYPE=C", "LC_CTYPE=C.UTF-8"])
+@pytest.mark.parametrize("command", [["env"], ["grep", "^Sig[BI]", "/proc/self/status"]])
+def test_the_child_inherits_what_it_would_without_register(tmp_path, locale, command):
+    env = ["env", "-i", "--ignore-signal=HUP,CHLD", "--block-signal=USR1", locale]
+    wrapped = subprocess.check_output([*env, *without_daemon(tmp_path), *command])
+    assert wrapped == subprocess.check_output([*env, *command])
+
+
+def without_daemon(folder):
+    return [sys.executable, "-m", "scuttled", "--socket", folder / "no", "register", "a", "1", "--"]
+
+
+def test_what_systemd_passes_is_for_the_child(tmp_path):
+    manager = ["sh", "-c", 'LISTEN_PID=$$ SYSTEMD_EXEC_PID=$$ LISTEN_PIDFDID=7 exec "$@"', "sh"]
+    child = ["sh", "-c", "echo $$ $LISTEN_PID $SYSTEMD_EXEC_PID $LISTEN_PIDFDID"]
+    pid, *passed = subprocess.check_output([*manager, *without_daemon(tmp_path), *child]).split()
+    assert passed == [pid, pid]
+
+
+def test_a_check_has_its_own_timeout(shared, register):
+    limits = ("--interval", "1h", "--check-timeout", "100ms", "--failures", "1")
+    web = register(shared, "--check", "sleep 1000", *limits, "--meta", "a=b=c")
+    until(lambda: "timed out after 100ms" in web.said())
+    until(lambda: [each.meta for each in listed(shared, "web")] == [(("a", "b=c"),)])
+
+
 def test_a_refusal_comes_before_the_child_starts(shared, tmp_path):
     child = ("--", "touch", str(tmp_path / "started"))
     other = Owner(shared, "taken", 80)
@@ -165,7 +246,7 @@ def test_a_program_is_listed_within_its_block(shared):
 def test_invalid_options_of_a_program_are_rejected(shared):
     with shared.client() as client:
         for options in (
-            *({"tags": "eu"}, {"interval": "2s"}, {"drain": -1}, {"address": "web1"}),
+            *({"tags": "eu"}, {"interval": "2s"}, {"drain": -1}, {"address": "web:1"}),
             *({"address": 1}, {"http": True}, {"check": ["true"]}, {"fail_open": "no"}),
         ):
             with pytest.raises(UsageError):

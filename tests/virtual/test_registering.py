@@ -1,10 +1,15 @@
 """Services as programs and the configuration register and list them."""
 
+import json
+
 import pytest
 import trio
 from support.services import Owner, answers, listed, recording, states
 from support.virtual_fleet import VirtualMachine
 from support.waiting import until
+
+from scuttled.api.services import Listing
+from scuttled.errors import Refused
 
 WEB = '[[service]]\nname = "web"\nport = 80\n'
 DB = '[[service]]\nname = "db"\nport = 5432\n'
@@ -165,3 +170,110 @@ def test_a_starting_instance_shows_a_few_reasons_of_another_kind(daemon):
     reasons = ("HTTP 404", "HTTP 503", "timed out", "connection refused")
     shown = [web.report(False, why=why)["why"] for why in reasons]
     assert shown == ["HTTP 404", "HTTP 404", "timed out", "timed out"]
+
+
+# --- addresses ---
+
+
+def test_instances_with_one_port_differ_in_their_addresses(fleet, daemon):
+    owners = [Owner(daemon, address=address) for address in ("", "10.1.0.2", "DB.example.")]
+    with daemon.client() as client, pytest.raises(Refused, match="already registered"):
+        client.request("register", name="web", port=80, address="127.0.0.1")
+    fleet.time.sleep(3)
+    before = listed(daemon)
+    assert [each.address for each in before] == ["10.1.0.2", "127.0.0.1", "db.example"]
+    daemon.stop()
+    daemon.start()
+    for owner in reversed(owners):
+        owner.reconnect()
+    fleet.time.sleep(20)
+    assert listed(daemon) == before
+    for owner in owners:
+        owner.close()
+
+
+@pytest.mark.parametrize(
+    ("addresses", "chosen"),
+    [
+        (["fd00::2", "172.17.0.2", "10.1.0.2"], "10.1.0.2"),
+        (["fd00::2"], "fd00::2"),
+        ([], "10.0.0.1"),
+    ],
+)
+def test_a_client_in_another_network_is_listed_at_its_own_address(daemon, addresses, chosen):
+    daemon.node.registrations.find_host = lambda previous: "10.0.0.1"
+    with daemon.client() as client:
+        answer = client.request("register", name="web", port=80, network=1, addresses=addresses)
+    assert answer["address"] == answer["check_at"] == chosen
+
+
+@pytest.mark.parametrize(("advertise", "host"), [("", "10.0.0.1"), ("10.9.0.1:7960", "10.9.0.1")])
+def test_a_foreign_address_is_listed_only_if_it_is_advertised(daemon, monkeypatch, advertise, host):
+    monkeypatch.setattr(VirtualMachine, "has_address", lambda _, ip: ip == "10.0.0.1")
+    monkeypatch.setattr(VirtualMachine, "local_addresses", lambda _: ["10.0.0.1"])
+    daemon.node.addresses.advertise = advertise
+    daemon.node.addresses.offered = lambda: ["10.9.0.1:7960"]
+    with daemon.client() as client:
+        answer = client.request("register", name="web", port=80)
+    assert (answer["address"], answer["check_at"]) == (host, "10.0.0.1")
+
+
+@pytest.mark.parametrize("leaving", [0, 1])
+def test_a_follower_of_0_3_keeps_the_replica_that_passes(fleet, daemon, leaving):
+    owners = [Owner(daemon, address=f"10.1.0.{n}") for n in range(2)]
+    old = Listing()  # without `meta`, it identifies instances as that release did
+    with daemon.client() as client:
+        stream = client.stream("services", follow=True)
+        for step in (lambda: None, owners[leaving].fail, owners[leaving].close):
+            step()
+            fleet.time.sleep(3)
+            old.add((op, fields and fields[:10]) for op, fields in next(stream))
+            assert [each.is_answer for each in old.instances] == [True]
+    assert old.instances[0].address == f"10.1.0.{1 - leaving}"
+    owners[1 - leaving].close()
+
+
+# --- options ---
+
+
+def test_the_state_changes_after_the_given_numbers_of_results(daemon):
+    web = Owner(daemon, passed=None, successes=3, failures=1)
+    seen = [web.report(result == "+")["state"][0] for result in "++-+++-+++"]
+    assert "".join(seen) == "ssssspfffp"
+    web.close()
+
+
+@pytest.mark.parametrize(("interval_ms", "timeout_ms"), [(30_000, 100), (100, 30_000)])
+def test_a_report_is_overdue_only_after_interval_and_timeout(
+    fleet, daemon, interval_ms, timeout_ms
+):
+    web = Owner(daemon, interval_ms=interval_ms, check_timeout_ms=timeout_ms)
+    fleet.time.sleep(80)
+    assert answers(daemon)
+    fleet.time.sleep(20)
+    assert not answers(daemon)
+    web.close()
+
+
+def test_configured_metadata_reaches_listings_and_templates(fleet, a, reload, checks, tmp_path):
+    reload(f'{WEB}meta = {{"a.b" = "<1>"}}\ntags = ["v1.2"]\nhttps = "/"\nheaders = {{Host = "h"}}')
+    fleet.time.sleep(2)
+    template = tmp_path / "template"
+    template.write_text(
+        '{% for s in services("web") %}{{ s.meta["a.b"] }}{{ s.tags[0] }}{% endfor %}'
+    )
+    assert a.text("render", str(template)).strip() == "<1>v1.2"
+    assert json.loads(a.text("services", "-j"))["meta"] == {"a.b": "<1>"}
+    assert 'meta = {"a.b" = "<1>"}' in a.text("config", "show")
+    assert checks.begun[-1][2].headers == (("Host", "h"),)
+
+
+def test_metadata_can_not_outgrow_the_row_of_a_machine(fleet, daemon):
+    fields = {"name": "web", "meta": dict.fromkeys("abcd", "é" * 126)}
+    with daemon.client() as client:
+        for port in range(1, 43):
+            client.request("register", port=port, **fields)
+        with pytest.raises(Refused, match="too many tags and metadata"):
+            client.request("register", port=43, **fields)
+        fleet.time.sleep(2)
+        assert len(listed(daemon)) == 42

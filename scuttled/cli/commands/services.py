@@ -33,6 +33,7 @@ def services(
     An instance is starting, passing, failing, draining or lost. ANSWER says whether DNS and
     templates have it now. Exits with 1 if the service NAME has no answer, and with 69 while this
     node is joining. In a pipe: lines of SERVICE MACHINE ENDPOINT STATE SINCE ANSWER TAGS WHY.
+    Metadata is shown on a terminal and with -j.
 
     With --follow, an instance that ends has the state gone. If the daemon restarts, the command
     waits for it, and then prints what has changed.
@@ -70,7 +71,7 @@ def services(
         {title: title for title in HEADER},
         lambda row: _columns(row["instance"]),
         fields=lambda row: instance_fields(row["instance"]),
-        notes=lambda row: [f"why: {why}"] if (why := row["instance"].why) else [],
+        notes=lambda row: _notes(row["instance"]),
         unknown="-",
         styles=_STYLES,
     )
@@ -95,6 +96,11 @@ def cells(instance: Instance, now_ms: int) -> tuple[str, ...]:
     where = (instance.name, instance.machine or "-", instance.endpoint)
     answer = "yes" if instance.is_answer else "no"
     return (*where, instance.state, age, answer, ",".join(instance.tags) or "-")
+
+
+def _notes(instance: Instance) -> list[str]:
+    notes = {"why": instance.why, "meta": ", ".join(map("=".join, instance.meta))}
+    return [f"{title}: {text}" for title, text in notes.items() if text]
 
 
 def _columns(instance: Instance) -> tuple[object, ...]:
@@ -137,5 +143,5 @@ def _format_change(settings: Settings, instance: Instance, now_ms: int) -> str:
     where = one_line(f"{instance.name}  {instance.machine}  {instance.endpoint}")
     state = settings.paint(one_line(instance.state), _STYLES.get(instance.state, ""))
     answer = ", an answer" if instance.is_answer else ""
-    why = f"  why: {one_line(instance.why)}" if instance.why else ""
-    return f"{clock_time(now_ms)}  {where}  {state}{answer}{why}\n"
+    notes = "".join(f"  {one_line(note)}" for note in _notes(instance))
+    return f"{clock_time(now_ms)}  {where}  {state}{answer}{notes}\n"

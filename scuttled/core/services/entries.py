@@ -51,6 +51,11 @@ class Entry(NamedTuple):
     def key(self) -> LocalKey:
         return self.name, self.port, self.address
 
+    @property
+    def given_key(self) -> LocalKey:
+        """Like `key`, with "" for the address of the machine, which may change."""
+        return self.name, self.port, self.address if self.own_address else ""
+
     def to_json(self) -> dict[str, Any]:
         fields = (self._asdict() | {"meta": dict(self.meta)}).items()
         return {name: value for name, value in fields if value or name == "since"}

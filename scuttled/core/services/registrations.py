@@ -13,18 +13,30 @@ A daemon that restarts keeps the states for RESTART_S, so that its owners can co
 nothing leaves. It does not after a reboot, or if it was stopped for longer than that.
 """
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-from scuttled.api.services import IN_A_ROW, INSTANCES_MAX, LocalKey, Service, State, normal_host
+from scuttled.api.services import (
+    IN_A_ROW,
+    INSTANCES_MAX,
+    LocalKey,
+    Service,
+    State,
+    normal_host,
+    normal_ip,
+)
 from scuttled.core.membership.membership import Membership
 from scuttled.core.replica.update import Instant
 from scuttled.core.services.entries import Entry, read_entries, reason, write_entries
 from scuttled.errors import Refused
+from scuttled.util.address import to_ip
 
 MISSED_MAX = 3  # reports in a row, after which an instance is failing
 REASONS_MAX = 3  # that are published in turn while an instance is starting
+# Tags and metadata of all instances, as JSON. With the other fields, the row fits into one value.
+DATA_BYTES_MAX = 128 << 10
 RESTART_S = 15.0
 STALLED_S = 1.5  # after a longer pause between two calls of `maintain`, reports may be unread
 # The row is written at most once in WRITE_S, after a burst of this many: a start takes two.
@@ -81,11 +93,23 @@ class Registrations:
                 # Repeated restarts must not keep a dead one for ever.
                 if not (entry.restored or members.author.is_reader):
                     restored = _Registration(entry._replace(restored=True))
-                    address = entry.address if entry.own_address else ""
-                    self._registrations[None, (entry.name, entry.port, address)] = restored
+                    self._registrations[None, entry.given_key] = restored
             members.services = write_entries(self.entries)
 
     # --- reports of owners ---
+
+    def nearest_host(self, addresses: Sequence[str]) -> str:
+        """Return the one of an owner's IP addresses that is most like that of the machine, or "".
+
+        It has the same family if possible, and then the longest common prefix.
+        """
+        host = to_ip(self._host or self.find_host(""))
+
+        def distance(address: str) -> float:
+            ip = to_ip(address)
+            return (int(ip) ^ int(host)).bit_length() if ip.version == host.version else inf
+
+        return min(filter(None, map(normal_ip, addresses)), key=distance, default="")
 
     def report(
         self,
@@ -101,8 +125,8 @@ class Registrations:
         """Register an instance if it is new, and record the result of a check, if there is one.
 
         `host` replaces the address of the machine, for an owner in another network namespace.
-        Returns the instance. Raises UsageError, or Refused if it has another owner or is one too
-        many. Then nothing has changed.
+        Returns the instance. Raises UsageError, or Refused if it has another owner or exceeds a
+        limit. Then nothing has changed.
         """
         service.check()
         self._members.author.check_may_write()
@@ -113,6 +137,16 @@ class Registrations:
         address = own_address or self._host
         known = self._registrations.get((owner, service.key))
         is_new = known is None
+        tags, meta = tuple(dict.fromkeys(service.tags)), tuple(sorted(service.meta))
+        if (tags or meta) and (
+            known is None or (tags, meta) != (known.entry.tags, known.entry.meta)
+        ):
+            key = (service.name, service.port, address)
+            others = [(each.tags, each.meta) for each in self.entries if each.key != key]
+            if len(json.dumps([tags, meta, others])) > DATA_BYTES_MAX:
+                raise Refused(
+                    f"too many tags and metadata on this machine (at most {DATA_BYTES_MAX:,} bytes)"
+                )
         if known is None:
             entry = Entry(service.name, service.port, address, State.STARTING, now.wall_ms)
             known = self._claim(entry._replace(own_address=bool(own_address)))
@@ -123,10 +157,7 @@ class Registrations:
             now.mono_s + MISSED_MAX * max(service.timeout_ms, service.interval_ms, 1000) / 1000
         )
         known.entry = before._replace(
-            tags=tuple(dict.fromkeys(service.tags)),
-            fail_open=service.fail_open,
-            meta=tuple(sorted(service.meta)),
-            own_address=bool(own_address),
+            tags=tags, fail_open=service.fail_open, meta=meta, own_address=bool(own_address)
         )
         self._move(known, address, now)
         if draining:
@@ -151,8 +182,7 @@ class Registrations:
                     hint=f"scuttled services {entry.name}",
                 )
             return self._registrations.pop(key)
-        key = (None, (entry.name, entry.port, ""))
-        if key in self._registrations and not entry.own_address:  # the machine has moved
+        if (key := (None, entry.given_key)) in self._registrations:  # the machine has moved
             return self._registrations.pop(key)
         if len(self._registrations) >= INSTANCES_MAX:
             raise Refused(f"too many instances on this machine (at most {INSTANCES_MAX})")

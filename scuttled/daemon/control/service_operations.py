@@ -29,8 +29,10 @@ from scuttled.daemon.control.operation import (
     invalid,
 )
 from scuttled.errors import Unavailable
+from scuttled.system.machine import network_id
 
 ROWS_MAX = 1000  # in one part of the stream
+ADDRESSES_MAX = 256  # of a client, among which that of its instance is chosen
 
 
 def _pairs(name: str, value: object) -> Meta:
@@ -55,6 +57,8 @@ def register(
     check_timeout_ms: int = 0,
     successes: int = 0,
     failures: int = IN_A_ROW,
+    network: int = 0,
+    addresses: Sequence[str] = (),
     passed: Annotated[bool | None, flag] = None,
     why: str = "",
     draining: bool = False,
@@ -67,11 +71,13 @@ def register(
         name, port, address, tuple(tags), interval_ms, fail_open,
         meta, check_timeout_ms, successes, failures,
     )  # fmt: skip
+    is_elsewhere = bool(network) and network_id() not in (0, network)
+    host = node.registrations.nearest_host(addresses[:ADDRESSES_MAX]) if is_elsewhere else ""
     entry = node.registrations.report(
-        connection, service, now, passed=passed, why=why, draining=draining
+        connection, service, now, passed=passed, why=why, draining=draining, host=host
     )
-    check_at = entry.address if address else daemon.local_host(entry.address)
-    fields = {"address": entry.address, "check_at": check_at}
+    check_at = entry.address if entry.own_address else daemon.local_host(entry.address)
+    fields = {"address": entry.address, "check_at": check_at, "other_network": is_elsewhere}
     return Answer({**fields, "state": entry.state.value, "why": entry.why})
 
 
@@ -132,9 +138,22 @@ class ServiceStream(Stream):
         for name in sorted(views.keys() | self._views.keys()):
             old, new = self._views.get(name, ()), views.get(name, ())
             if old is not new:
-                keys, known = {instance.key for instance in new}, set(old)
-                self._unsent += (ServiceRow("del", gone) for gone in old if gone.key not in keys)
-                self._unsent += (ServiceRow("set", each) for each in new if each not in known)
+                self._unsent += _differences(old, new)
         if self._unsent or self._version is None:
             self._unsent.append(ServiceRow("live", None))
         self._views, self._version = views, directory.version
+
+
+def _differences(old: Sequence[Instance], new: Sequence[Instance]) -> list[ServiceRow]:
+    """Return the rows that turn one list of instances into another.
+
+    A client of 0.3 keeps only the last row of instances that differ just in their addresses. So
+    after a change in such a group, its best instance is sent last.
+    """
+    keys, known = {instance.key for instance in new}, set(old)
+    gone = [each for each in old if each.key not in keys]
+    changed = [each for each in new if each not in known]
+    last = {each.key[:-1]: each for each in (*gone, *changed)}
+    best = {each.key[:-1]: each for each in sorted(new, key=lambda each: each.is_answer)}
+    changed += (each for group, each in best.items() if last.get(group, each) != each)
+    return [ServiceRow("del", each) for each in gone] + [ServiceRow("set", e) for e in changed]

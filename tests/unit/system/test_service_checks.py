@@ -4,12 +4,14 @@ import os
 import select
 import signal
 import socket
+import ssl
+import subprocess
 import threading
 from contextlib import ExitStack, suppress
 
 import pytest
 import trio
-from support.programs import is_running
+from support.programs import is_running, require
 from support.waiting import PATIENCE_S, comes_true, until
 
 from scuttled.errors import UsageError
@@ -87,6 +89,69 @@ def test_only_a_status_from_200_to_299_passes(run, serve, response, why):
     address = serve([response])
     assert run(Check(http="/up?a=1"), address, PATIENCE_S) == why.format(address)
     assert serve.request.startswith(f"GET /up?a=1 HTTP/1.1\r\nHost: {address}\r\n".encode())
+
+
+def test_a_header_replaces_the_usual_one_of_its_name(run, serve):
+    address = serve([b"HTTP/1.0 200\n\n"])
+    assert run(Check("/", headers=(("host", "a.example"), ("B", "c"))), address, PATIENCE_S) == ""
+    assert serve.request.lower().count(b"host:") == 1
+    assert {b"host: a.example", b"B: c"} <= set(serve.request.splitlines())
+
+
+def test_a_check_behind_nat_asks_for_the_listed_address(run, serve):
+    check = Check("/", at=str(serve([b"HTTP/1.0 200\n\n"])))
+    assert run(check, UNUSED, PATIENCE_S) == ""
+    assert f"Host: {UNUSED}\r\n".encode() in serve.request
+
+
+def test_https_names_the_host_and_accepts_any_certificate(run, tmp_path):
+    require("openssl")
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=other -keyout key -out cert"
+    subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
+    context, names = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+    context.sni_callback = lambda _sock, name, _context: names.append(name)
+
+    def answer():
+        for status in (200, 503):
+            with context.wrap_socket(listener.accept()[0], server_side=True) as sock:
+                sock.recv(4096)
+                sock.sendall(b"HTTP/1.0 %d\n\n" % status)
+
+    check = Check(https="/", headers=(("Host", "a.example:8443"),))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=answer, daemon=True).start()
+        address = Address(*listener.getsockname())
+        assert [run(check, address, PATIENCE_S) for _ in range(2)] == ["", "HTTP 503"]
+        assert run(check, address, 0.1) == f"timed out after 100ms at {address}"
+    assert names == ["a.example"] * 2
+
+
+def test_https_fails_at_a_plain_server(run, serve):
+    address = serve([b"HTTP/1.0 200\n\n"])
+    assert run(Check(https="/"), address, PATIENCE_S).startswith(f"TLS failed at {address}: ")
+
+
+def test_a_host_name_passes_at_any_of_its_addresses(run, serve, monkeypatch):
+    found = [(0, (ip, 0)) for ip in ("127.0.0.2", "127.0.0.1")]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    address = serve([b"HTTP/1.0 200\n\n"])._replace(host="db.example")
+    assert run(Check("/"), address, PATIENCE_S) == ""
+
+
+def test_a_resolver_that_hangs_holds_one_thread_and_no_check(run, monkeypatch):
+    released, address = threading.Event(), Address("slow.example", 1)
+
+    def resolve(*_, **__):
+        released.wait(PATIENCE_S)
+        raise socket.gaierror(socket.EAI_NONAME, "Name not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    for _ in range(3):
+        assert run(Check(), address, 0.05) == f"timed out after 50ms at {address}"
+    assert [thread.name for thread in threading.enumerate()].count(address.host) == 1
+    released.set()
+    assert run(Check(), address, PATIENCE_S) == f"name not known at {address}"
 
 
 def test_a_server_that_drips_bytes_does_not_extend_the_timeout(run, serve):
@@ -197,7 +262,9 @@ def test_checks_that_hang_hold_no_thread_of_the_daemon(tmp_path):
     "check",
     [
         *(Check(http=path) for path in ("up", "/a b", "/a\r\nB: c", "/a\n", "/é", "/" * 2001)),
-        *(Check(command=" "), Check("/", "true")),
+        *(Check(command=" "), Check("/", "true"), Check("/", https="/"), Check(https="up")),
+        *(Check("/", headers=(pair,)) for pair in (("A", "b\r\nC: d"), ("A b", "c"), ("A", 1))),
+        *(Check(headers=(("A", "b"),)), Check(at="a b"), Check(at="unix:/a"), Check(at="a:0")),
     ],
 )
 def test_an_invalid_check_is_rejected(check):

@@ -31,7 +31,8 @@ def _answers_of(instances: list[Instance]) -> Answers:
     for instance in sorted(instances, key=lambda each: (each.machine, each.address, each.port)):
         if instance.is_answer:
             fields = {name: getattr(instance, name) for name in _FIELDS}
-            answers[instance.name].append({**fields, "tags": [*instance.tags]})
+            fields |= {"tags": [*instance.tags], "meta": dict(instance.meta)}
+            answers[instance.name].append(fields)
     return answers
 
 
