@@ -262,7 +262,7 @@ def test_configured_metadata_reaches_listings_and_templates(fleet, a, reload, ch
     template.write_text(
         '{% for s in services("web") %}{{ s.meta["a.b"] }}{{ s.tags[0] }}{% endfor %}'
     )
-    assert a.text("render", str(template)).strip() == "<1>v1.2"
+    assert a.text("render", str(template), "-", "--once").strip() == "<1>v1.2"
     assert json.loads(a.text("services", "-j"))["meta"] == {"a.b": "<1>"}
     assert 'meta = {"a.b" = "<1>"}' in a.text("config", "show")
     assert checks.begun[-1][2].headers == (("Host", "h"),)
