@@ -268,6 +268,11 @@ def test_configured_metadata_reaches_listings_and_templates(fleet, a, reload, ch
     assert checks.begun[-1][2].headers == (("Host", "h"),)
 
 
+def test_a_template_can_ask_for_metadata_that_is_missing(a, tmp_path):
+    (template := tmp_path / "template").write_text('{{ services("web")[0].meta.get("a", "no") }}')
+    assert a.text("render", str(template), "-", "--once").strip() == "no"
+
+
 def test_metadata_can_not_outgrow_the_row_of_a_machine(fleet, daemon):
     fields = {"name": "web", "meta": dict.fromkeys("abcd", "é" * 126)}
     with daemon.client() as client:

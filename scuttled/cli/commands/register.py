@@ -246,8 +246,8 @@ class _Server:
             self._registration.start()
             code, was_stopped = self._supervise(next_signal)
             if not was_stopped:
-                self._report_end(code)
                 self._registration.close()
+                self._report_end(code)
                 self._stop(self._stop_signal)
             self._wait_for_group(next_signal, inf if was_stopped else LEFTOVERS_S)
             self._guard.close()  # not after an exception: then it has to stop the server

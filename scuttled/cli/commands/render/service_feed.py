@@ -19,6 +19,15 @@ class ServicesUnknown(ScuttledError):
     """The daemon has not listed the services yet, so the template cannot be rendered."""
 
 
+class Answer(dict[str, Any]):
+    """An instance. Empty metadata can be read, but does not change a file that prints it whole."""
+
+    def __missing__(self, name: str) -> dict[str, str]:
+        if name != "meta":
+            raise KeyError(name)
+        return {}
+
+
 def read_answers(client: Client) -> Answers:
     """Return the present answers. Raises Unavailable while the node is joining."""
     with explaining_old_daemon():
@@ -31,8 +40,8 @@ def _answers_of(instances: list[Instance]) -> Answers:
     for instance in sorted(instances, key=lambda each: (each.machine, each.address, each.port)):
         if instance.is_answer:
             fields = {name: getattr(instance, name) for name in _FIELDS}
-            fields |= {"tags": [*instance.tags], "meta": dict(instance.meta)}
-            answers[instance.name].append(fields)
+            meta = {"meta": dict(instance.meta)} if instance.meta else {}
+            answers[instance.name].append({**fields, "tags": [*instance.tags], **meta})
     return answers
 
 

@@ -32,7 +32,7 @@ from scuttled.api.patterns import escaped
 from scuttled.api.services import check_service_name
 from scuttled.api.verbs import unpacked
 from scuttled.cli.commands.render.member_list import read_members
-from scuttled.cli.commands.render.service_feed import Answers, read_answers
+from scuttled.cli.commands.render.service_feed import Answer, Answers, read_answers
 from scuttled.cli.commands.render.template_limits import LimitedProcess
 from scuttled.cli.files import input_name, read_input
 from scuttled.cli.key_lister import KeyLister, scan
@@ -352,7 +352,8 @@ class StateTemplate:
             check_service_name(name)
         except UsageError as error:
             raise DataError(error.message) from None
-        return deepcopy(self._read_answers(name).get(name, []))  # a template may change its copy
+        found = deepcopy(self._read_answers(name).get(name, []))  # a template may change its copy
+        return list(map(Answer, found))
 
     def service_names(self) -> list[str]:
         """Return the services that have an instance in any state, sorted."""
