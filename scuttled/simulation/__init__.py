@@ -21,7 +21,8 @@ the same bytes at the same times, in any process.
 
 *The life of a fleet* (`--scenarios`) is a second kind of run. It is judged only by what users see.
 
-    ledger     records the requests of clients and their answers, and judges the result
+    ledger     records the requests of clients and their answers, and judges the result;
+               service_ledger does so for service discovery
     scenarios  the operator, who adds, retires and restores machines
     members    daemons, library programs and npm peers, by their public interfaces
     site       their machines and network

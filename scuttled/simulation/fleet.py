@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from ipaddress import IPv4Address
 from math import inf
 
 import trio
@@ -30,6 +31,7 @@ from scuttled.simulation.members import (
     Settings,
     Site,
 )
+from scuttled.simulation.service_ledger import ANSWERS
 
 KEYS = [f"k{number}" for number in range(16)]
 TTLS_S = (2.0, 1800.0, 30 * 86_400.0)
@@ -292,6 +294,34 @@ class Fleet:
         self.ledger.note(f"{guest} goes offline")
         self._split()
         await guest.go_offline()
+
+    # --- services ---
+
+    async def _serve(self, daemon: DaemonMember, *, is_new: bool = True) -> None:
+        """Register the server of a machine whose daemon has just started, and follow all others."""
+        await self._join(daemon, self.daemons)  # so that no restart separates two other machines
+        address = IPv4Address("10.0.0.1") + self.names.index(daemon.name)
+        await daemon.register(self._nursery, str(address))
+        if is_new:
+            self.ledger.note(f"a server starts on {daemon}")
+            self.ledger.services.began(daemon.name)
+        await daemon.follow_services(self._nursery, partial(self._check_answers, daemon))
+
+    def _check_answers(self, daemon: DaemonMember) -> None:
+        """Raise Violation if the latest listing of a daemon is wrong by now."""
+        if daemon.instances is None:
+            raise Violation(f"{daemon} does not list services")
+        for fault in self.ledger.services.judge(daemon.name, daemon.instances):
+            raise Violation(fault)
+        self.checks[ANSWERS] += 1
+
+    async def _use_services(self, duration_s: float) -> None:
+        """Let time pass, in which a listing that does not change can become wrong."""
+        for _ in range(round(duration_s)):
+            await trio.sleep(1.0)
+            for daemon in self.daemons:
+                if daemon.is_running:
+                    self._check_answers(daemon)
 
     # --- the verdict ---
 

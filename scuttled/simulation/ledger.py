@@ -18,7 +18,7 @@ afterwards. When all members are linked, `Ledger.judge` demands:
 
 `Ledger.should_link` names the daemons that have to find each other without an operator, and
 `Ledger.judge_status` limits how long one may wait. `Ledger.judge_history` holds the history of a
-daemon against the writes.
+daemon against the writes. `Ledger.services` judges service discovery.
 
 EXCEPTIONS lists all that is allowed beyond this. The code cites them by name.
 """
@@ -28,6 +28,8 @@ from collections.abc import Callable, Collection, Container, Iterator, Mapping, 
 from dataclasses import dataclass, field
 from math import inf
 from typing import Literal, NamedTuple, TypeVar
+
+from scuttled.simulation.service_ledger import ServiceLedger
 
 EXCEPTIONS = {
     "tie": "Of two writes to one key that are less than 2 s apart and did not see each other, "
@@ -198,6 +200,7 @@ class Ledger:
         self._unsaved_s = unsaved_s
         self.writes: list[Write] = []
         self.holdings: defaultdict[str, Holdings] = defaultdict(Holdings)
+        self.services = ServiceLedger(now, forget_after_s)
         self.npm_peers: set[str] = set()
         self._restamps_s: list[float] = []  # when `scuttled restamp` has rewritten updates
         self.outlived: set[Write] = set()  # those that were accepted by the exception "apart"

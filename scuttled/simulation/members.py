@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, Protocol
 import trio
 
 from scuttled.api import protocol
+from scuttled.api.services import INTERVAL_MS_MAX, Instance, Listing
 from scuttled.core.models.counter import Counter
 from scuttled.core.models.events import Events
 from scuttled.core.models.map import Map
@@ -29,6 +30,7 @@ from scuttled.library.persistence import StateDirectory
 from scuttled.library.replicate import replicate
 from scuttled.simulation.history import Violation
 from scuttled.simulation.ledger import Status, View, Write
+from scuttled.simulation.service_ledger import SHARED
 from scuttled.simulation.workload import ControlClient, Disconnected
 
 MAP, COUNTER, EVENTS = "conf", "hits", "events"
@@ -133,6 +135,7 @@ class DaemonMember(Member):
         self.memory = memory
         self.cursor = ""  # the content of its listener's cursor file
         self.peers: set[str] = set()  # the machines that it was asked to dial since its start
+        self.instances: list[Instance] | None = None  # the latest listing of `follow_services`
         self._client: ControlClient
         self._streams: list[trio.abc.Stream] = []
         self._listening = trio.CancelScope()
@@ -146,6 +149,7 @@ class DaemonMember(Member):
 
     async def disconnect(self) -> None:
         self.is_running = False
+        self.instances = None
         self._listening.cancel()
         while self._streams:
             await self._streams.pop().aclose()
@@ -179,6 +183,44 @@ class DaemonMember(Member):
                     for row in self._checked("watch", await client.receive()).get("rows", ()):
                         if row[0] == "reset":
                             on_reset(row[4].decode())
+
+        nursery.start_soon(follow, await self._open())
+
+    async def register(self, nursery: trio.Nursery, address: str) -> None:
+        """Register a healthy server. Like `scuttled register`, it stays until the daemon ends."""
+
+        async def report(task_status: trio.TaskStatus[None]) -> None:
+            async with await self.site.control(self.name) as stream:
+                client = ControlClient(stream)
+                await client.request("hello", protocol=list(protocol.VERSIONS))
+                await passed(client)
+                task_status.started()
+                with suppress(Disconnected):
+                    while True:
+                        with trio.move_on_after(INTERVAL_MS_MAX / 1000):
+                            await client.receive()
+                        await passed(client)
+
+        async def passed(client: ControlClient) -> None:
+            fields = {"port": 80, "address": address, "interval_ms": INTERVAL_MS_MAX}
+            for name in (SHARED, self.name):
+                answer = await client.request("register", name=name, passed=True, **fields)
+                self._checked("register", answer)
+
+        await nursery.start(report)
+
+    async def follow_services(self, nursery: trio.Nursery, on_change: Callable[[], None]) -> None:
+        """Keep `instances` up to date until `disconnect`."""
+
+        async def follow(client: ControlClient) -> None:
+            listing = Listing()
+            with suppress(Disconnected):
+                await client.send("services", follow=True)
+                while True:
+                    rows = self._checked("services", await client.receive()).get("rows", ())
+                    if listing.add(rows) and self.is_running:
+                        self.instances = listing.instances
+                        on_change()
 
         nursery.start_soon(follow, await self._open())
 

@@ -32,6 +32,7 @@ from scuttled.simulation.members import (
     Program,
     Site,
 )
+from scuttled.simulation.service_ledger import LONG_BEFORE_S
 from scuttled.storage.directory import FILE
 
 # Each story is played by the method of `Operator` with its name.
@@ -61,7 +62,12 @@ INCIDENTS = {
     "diskless": "only one machine has a disk, and its peers are restarted",
     "damage": "a machine starts with a damaged database, while it is cut off",
 }
-STORIES = ROUTINES | INCIDENTS
+# These come last, when each machine has got a server that clients look up.
+SERVICES = {
+    "rollout": "daemons restart one by one while their servers run, and one is cut off",
+    "turnover": "all machines with servers are replaced again and again, and few are forgotten",
+}
+STORIES = ROUTINES | INCIDENTS | SERVICES
 # These apply to the whole run.
 HABITS = {
     "deleting": "clients delete keys and drop the map at any time",
@@ -87,6 +93,10 @@ UNLISTED_S = 200.0  # a silent node without a disk has left the list of members 
 PATIENCE_S = 90.0  # peers are redialled after up to 30 s, and repair differences within a minute
 NESTING = 0.25  # probability that a scenario contains another one
 INCIDENT = 0.3  # probability that a random run has an incident
+SERVICE = 0.05  # the same for each story of services
+GENERATIONS = 2
+GENERATION_S = 240.0  # all three machines are replaced in this time, more than a minute apart
+HEALED_S = 12.0  # after the links are back, all know who is up and who is not
 
 
 def named_scenarios(names: Iterable[str]) -> tuple[str, ...]:
@@ -107,7 +117,9 @@ def drawn_scenarios(rng: random.Random) -> tuple[str, ...]:
     spare = random.Random(copy.copy(rng).getrandbits(64) + 1)  # noqa: S311  (a simulation)
     if spare.random() < INCIDENT:
         stories[0] = spare.choice(list(INCIDENTS))
-    return named_scenarios([*stories, *habits, *(c for c in CHECKS if spare.random() < 0.4)])
+    habits += [check for check in CHECKS if spare.random() < 0.4]
+    stories += [story for story in SERVICES if spare.random() < SERVICE]
+    return named_scenarios([*stories, *habits])
 
 
 class Operator(Fleet):
@@ -115,7 +127,7 @@ class Operator(Fleet):
 
     def __init__(self, site: Site, rng: random.Random, scenarios: Collection[str]) -> None:
         super().__init__(site, rng, scenarios, PATIENCE_S)
-        self._stories = [name for name in STORIES if name in scenarios]
+        self._stories = [name for name in ROUTINES | INCIDENTS if name in scenarios]
         self._is_nested = False
 
     async def run(self) -> None:
@@ -143,6 +155,7 @@ class Operator(Fleet):
                     await self._restart(self.rng.choice([d for d in self.daemons if not d.memory]))
                 await self._check()
                 await self._check_histories()
+                await self._play_services()
                 self._nursery.cancel_scope.cancel()
         finally:
             for guest in self.guests:
@@ -633,6 +646,76 @@ class Operator(Fleet):
             if (await daemon.status()).is_ready:
                 raise Violation(f"{daemon} has lost its state, but says that it is ready")
             await self._check_waits()
+
+    # --- stories: services ---
+
+    async def _play_services(self) -> None:
+        if not (stories := [name for name in SERVICES if name in self.scenarios]):
+            return
+        for daemon in await self._shrink(3):
+            await self._join(daemon, self.daemons)
+        await trio.sleep(LONG_BEFORE_S)
+        for daemon in self.daemons:
+            await self._serve(daemon)
+        await self._use_services(5)
+        for name in stories:
+            await self._play(name)
+        await self._check()
+
+    async def rollout(self) -> None:
+        for daemon in self.rng.sample(self.daemons, len(self.daemons)):
+            await self._restart_under_server(daemon)
+        await self._isolate(self.rng.choice(self.daemons))
+
+    async def turnover(self) -> None:
+        services = self.ledger.services
+        # One more machine is off throughout, and then learns of all the dead ones at once.
+        spare = await self._add(self.daemons)
+        await self._check()
+        await self._stop(spare, kill=False)
+        self.daemons.remove(spare)
+        services.away(spare.name)
+
+        for _ in range(GENERATIONS):
+            for old in self.rng.sample(self.daemons, len(self.daemons)):
+                await self._serve(await self._add(self.daemons))
+                await self._use_services(5)
+                services.ended(old.name)
+                await self._stop(old, kill=self.rng.random() < 0.8)
+                await self._use_services(5)
+                if self.rng.random() < 0.15:
+                    await self._forget(old)
+                    services.forgotten(old.name)
+                else:
+                    self.daemons.remove(old)
+                await self._use_services(GENERATION_S / len(self.daemons) - 10)
+            step = self.rng.choice((self._restart_under_server, self._isolate))
+            await step(self.rng.choice(self.daemons))
+
+        await self._start(spare, self.daemons)
+        self.daemons.append(spare)
+        await self._serve(spare)
+        await self._welcome_back(spare)
+
+    async def _restart_under_server(self, daemon: DaemonMember) -> None:
+        is_crash = self.rng.random() < 0.3
+        await self._stop(daemon, kill=is_crash)
+        await self._use_services(0 if is_crash else self.rng.choice((0, 3, 6, 12)))
+        await self._start(daemon, self.daemons)
+        await self._serve(daemon, is_new=False)
+        await self._use_services(self.rng.choice((3, 20)))
+
+    async def _isolate(self, daemon: DaemonMember) -> None:
+        self.ledger.services.away(daemon.name)
+        with self._cut_off([daemon]):
+            await self._use_services(self.rng.choice((10, LONG_BEFORE_S)))
+        await self._welcome_back(daemon)
+
+    async def _welcome_back(self, daemon: DaemonMember) -> None:
+        await self._check()
+        await self._use_services(HEALED_S)
+        self.ledger.services.back(daemon.name)
+        await self._use_services(3)
 
 
 def _read_export(file: Path) -> View:

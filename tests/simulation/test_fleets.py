@@ -7,6 +7,7 @@ import pytest
 from scuttled.cli.commands.simulate import run_command
 from scuttled.core.models.events import Listener
 from scuttled.core.node.catch_up import CatchUp
+from scuttled.core.services.presence import TRANSITIONS, Presence, Sign
 from scuttled.simulation import scenarios
 from scuttled.simulation.ledger import EXCEPTIONS
 from scuttled.simulation.scenarios import named_scenarios
@@ -126,6 +127,28 @@ def test_a_run_finds_a_daemon_that_confirms_before_it_has_caught_up(monkeypatch)
     monkeypatch.setattr(CatchUp, "check", lambda self, now: "")
     violations = (run(seed, "memory").violation or "" for seed in range(1, 6))
     assert any("has reached no other member, but says" in text for text in violations)
+
+
+@pytest.mark.long
+def test_services_stay_right_while_all_machines_are_replaced_every_hour(monkeypatch):
+    monkeypatch.setattr(scenarios, "GENERATION_S", 3600)
+    outcome = run(1, "turnover")
+    assert not outcome.violation, outcome.violation
+
+
+@pytest.mark.parametrize(
+    ("state", "sign", "wrong", "names", "finding"),
+    [
+        (Presence.UP, Sign.STOPPED, Presence.STOPPED, "rollout", "is no answer on"),
+        (Presence.UP, Sign.SILENT, None, "turnover", "but is an answer on"),
+        (Presence.STOPPED, Sign.LAPSED, None, "apart turnover", "is forgotten, but"),
+    ],
+)
+def test_a_run_finds_a_wrong_transition(monkeypatch, state, sign, wrong, names, finding):
+    monkeypatch.delitem(TRANSITIONS, (state, sign))
+    if wrong:
+        monkeypatch.setitem(TRANSITIONS, (state, sign), (0, wrong))
+    assert finding in run(1, names).violation
 
 
 def test_the_manual_has_each_scenario_and_each_exception():
