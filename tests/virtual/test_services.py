@@ -1,6 +1,7 @@
 """Which instances count while services, daemons, machines and networks fail.
 
-Several tests repeat a fault that was reported of another tool, and name that report.
+Several tests repeat a fault that was reported of another tool, and name that report. Cases that
+differ only in what `Directory` decides are in unit/core/services, and run here with `long`.
 """
 
 import shutil
@@ -14,6 +15,10 @@ from scuttled.api.services import INSTANCES_MAX, Listing
 from scuttled.errors import Refused, Unavailable, UsageError
 
 ALL = {"a", "b", "c"}
+
+
+def long(*values):
+    return pytest.param(*values, marks=pytest.mark.long)
 
 
 @pytest.fixture
@@ -107,13 +112,13 @@ def test_an_instance_is_absent_until_a_check_passes(fleet, daemon, own):
     assert answers(daemon) == {"a"}
 
 
-def test_one_failed_check_writes_nothing(three):
+def test_one_failed_check_writes_nothing(daemon, own):
     """hashicorp/consul#1208"""
-    a, *_ = three
-    before = row_writes(a)
+    web = own(daemon)
+    before = row_writes(daemon)
     for passed in (False, True) * 5:
-        a.web.report(passed)
-    assert row_writes(a) == before
+        web.report(passed)
+    assert row_writes(daemon) == before
 
 
 def test_the_output_of_a_failing_check_is_written_once(fleet, three):
@@ -127,10 +132,10 @@ def test_the_output_of_a_failing_check_is_written_once(fleet, three):
     assert [(i.state, i.why) for i in listed(b) if i.machine == "a"] == [("failing", "at 1")]
 
 
-def test_a_failing_instance_needs_two_successes(three):
-    a, *_ = three
-    a.web.fail()
-    assert [a.web.report()["state"] for _ in range(2)] == ["failing", "passing"]
+def test_a_failing_instance_needs_two_successes(daemon, own):
+    web = own(daemon)
+    web.fail()
+    assert [web.report()["state"] for _ in range(2)] == ["failing", "passing"]
 
 
 def test_an_instance_whose_owner_is_frozen_fails_after_three_intervals(fleet, three, own):
@@ -176,8 +181,9 @@ def test_failing_instances_are_answers_only_with_fail_open(fleet, three, own, fa
     assert answers(c, "db") == left
 
 
-def test_a_second_owner_of_an_instance_is_refused(three):
-    with three[0].client() as client, pytest.raises(Refused, match="already registered"):
+def test_a_second_owner_of_an_instance_is_refused(daemon, own):
+    own(daemon)
+    with daemon.client() as client, pytest.raises(Refused, match="already registered"):
         client.request("register", name="web", port=80)
 
 
@@ -249,7 +255,7 @@ def test_an_instance_whose_owner_does_not_return_after_a_restart_is_removed(flee
     assert states(a).keys() == {"a", "b"}
 
 
-@pytest.mark.parametrize("ahead_s", [0, -20, 45])
+@pytest.mark.parametrize("ahead_s", [long(0), -20, 45])
 def test_a_stopped_daemon_is_lost_after_15_s_whatever_its_clock(fleet, three, ahead_s):
     a, _, c = three
     c.clock_ahead_s = ahead_s
@@ -308,7 +314,7 @@ def test_a_forgotten_machine_is_gone_everywhere(fleet, three):
     assert states(a).keys() == states(b).keys() == {"a", "b"}
 
 
-@pytest.mark.parametrize("away_s", [20, 53, 100])
+@pytest.mark.parametrize("away_s", [20, long(53), long(100)])
 def test_a_node_that_was_away_does_not_take_an_old_stop_for_a_restart(fleet, three, away_s):
     a, _, c = three
     a.stop()
@@ -443,6 +449,7 @@ def test_an_isolated_node_keeps_the_last_passing_instances_throughout(fleet, thr
     assert seen == {("c", frozenset("a"))}
 
 
+@pytest.mark.long
 def test_the_last_resort_does_not_bring_back_a_machine_that_died_long_before(fleet, three, own):
     a, b, c = three
     own(b, "db"), own(c, "db")
@@ -469,14 +476,17 @@ def test_a_machine_that_died_long_before_stays_out_after_a_restart(fleet, three,
     assert seen == {("a", frozenset())}
 
 
-def test_the_last_resort_outlasts_a_long_isolation_and_a_restart(fleet, three, own):
+@pytest.mark.parametrize(("before_s", "after_s"), [(70, 15), long(200, 100)])
+def test_the_last_resort_outlasts_a_long_isolation_and_a_restart(
+    fleet, three, own, before_s, after_s
+):
     a, b, c = three
     own(c, "db")
     fleet.time.sleep(2)
     cut(fleet, [a], [b, c])
-    fleet.time.sleep(200)
+    fleet.time.sleep(before_s)
     a.restart()
-    fleet.time.sleep(100)
+    fleet.time.sleep(after_s)
     assert answers(a, "db") == {"c"}
 
 
@@ -528,25 +538,28 @@ def test_a_majority_has_no_last_resort(fleet, three, own):
     assert answers(a, "db") == set()
 
 
-def test_no_healthy_instance_leaves_while_a_partition_heals(fleet, own):
+@pytest.mark.parametrize(
+    ("major", "minor", "apart_s"), [("abcde", "fg", 15), long("abcdefghi", "jkl", 60)]
+)
+def test_no_healthy_instance_leaves_while_a_partition_heals(fleet, own, major, minor, apart_s):
     """hashicorp/consul#5928"""
-    daemons = machines(fleet, "abcdefghijkl")
+    daemons = machines(fleet, major + minor)
     for daemon in daemons:
         own(daemon)
-    most, few = daemons[:9], daemons[9:]
+    most, few = daemons[: len(major)], daemons[len(major) :]
     heal = cut(fleet, few, most)
-    fleet.time.sleep(60)
+    fleet.time.sleep(apart_s)
     with recording(fleet, most, every_s=0.05) as seen:
         heal()
-        until(lambda: all(len(answers(daemon)) == 12 for daemon in daemons), "all instances")
+        until(lambda: all(answers(d) == set(major + minor) for d in daemons), "all instances")
         fleet.time.sleep(15)
-    assert all(found >= set("abcdefghi") for _, found in seen)
+    assert all(found >= set(major) for _, found in seen)
 
 
-@pytest.mark.parametrize("dead", [4, 8])
-def test_all_leave_when_many_machines_die(fleet, own, dead):
+@pytest.mark.parametrize(("size", "dead"), [(5, 2), (5, 4), long(10, 4), long(10, 8)])
+def test_all_leave_when_many_machines_die(fleet, own, size, dead):
     """Netflix/eureka#1073"""
-    daemons = machines(fleet, "abcdefghij")
+    daemons = machines(fleet, "abcdefghij"[:size])
     for daemon in daemons:
         own(daemon)
     fleet.time.sleep(2)
@@ -621,19 +634,6 @@ def test_a_registration_overrides_a_lease_of_its_address(fleet, three):
     assert states(a) == {"a": "failing", "b": "passing", "c": "passing"}
 
 
-@pytest.mark.parametrize(
-    ("value", "endpoints"),
-    [
-        *[(text, [text]) for text in ("10.0.0.9", "[fd00::1]:80", "db.example:5432")],
-        ("10.0.0.9:80\r\n", ["10.0.0.9:80"]),
-        *[(text, []) for text in ("on", "4", '{"cpu": 4}', "a b:80", "x;y:80", "0.0.0.0:80")],
-    ],
-)
-def test_only_a_key_with_an_address_is_a_lease(daemon, value, endpoints):
-    daemon.cli("set", "svc/web/x", value)
-    assert [instance.endpoint for instance in listed(daemon)] == endpoints
-
-
 def test_a_follower_gets_only_changes_and_no_renewals(fleet, daemon, own):
     daemon.cli("set", "svc/web/old", "10.0.0.9:80", "--ttl", "30s")
     with daemon.client() as client:
@@ -648,7 +648,7 @@ def test_a_follower_gets_only_changes_and_no_renewals(fleet, daemon, own):
 # --- a large cluster ---
 
 
-@pytest.mark.parametrize("size", [12, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [12, long(300)])
 def test_a_change_is_everywhere_within_a_second_and_nothing_healthy_leaves(fleet, size):
     daemons = fleet.cluster(size)
     clients = [daemon.client() for daemon in daemons]
