@@ -127,6 +127,18 @@ groups:
             More than half of the cluster has it.
             Run on one of these machines: scuttled doctor
 
+      # One node without an answer is enough: in a partition, others may still have one.
+      - alert: ScuttledServiceDown
+        expr: |
+          min by (cluster, service) (
+            scuttled_service_answers * on (job, instance) group_left (cluster) scuttled:machine
+          ) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The service {{ $labels.service }} has no usable instance"
+          description: "For the reasons: scuttled services {{ $labels.service }}"
+
       # --- events that are over, and no problem in `status` ---
 
       - alert: ScuttledStateReplaced

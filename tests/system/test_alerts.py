@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from support.programs import require, run_program
+from support.services import Owner, listed
 from support.virtual_fleet import VirtualFleet
 from support.waiting import until
 
@@ -29,13 +30,16 @@ def settled(fleet, size):
     return daemons
 
 
-def scrape(daemons, without=()):
+def scrape(daemons, without=(), with_services=False):
     """Return the value of each series, as Prometheus stores a scrape of all daemons."""
     series = {}
     for daemon in daemons:
         target = f'job="scuttled",instance="{daemon.name}.example:7962"'
         series[f"up{{{target}}}"] = int(daemon.is_running)
-        text = exposition(daemon.ask("status"), []).decode() if daemon.is_running else ""
+        if not daemon.is_running:
+            continue
+        instances = listed(daemon) if with_services else []
+        text = exposition(daemon.ask("status"), [], instances).decode()
         for line in text.splitlines():
             if line.startswith("scuttled_") and not line.startswith(without):
                 name, value = line.rsplit(" ", 1)
@@ -135,6 +139,23 @@ def test_a_machine_that_is_cut_off_does_not_blame_the_others(virtual, check):
     virtual.time.sleep(90)
     check(before, scrape(daemons), alert("Down", "n4"))
     check({}, scrape(daemons[4:]), alert("Problem", "n4"))
+
+
+@pytest.mark.parametrize("labelled", [500, 1])
+def test_a_service_without_an_answer_is_one_alert(virtual, check, monkeypatch, labelled):
+    monkeypatch.setattr("scuttled.daemon.http.metrics.SERVICES_MAX", labelled)
+    daemons = settled(virtual, 3)
+    owners = [Owner(daemons[0], name) for name in ("db", "shop", "web")]
+    virtual.time.sleep(3)
+    before = scrape(daemons, with_services=True)
+    owners[1].fail()
+    virtual.time.sleep(3)
+    during = scrape(daemons, with_services=True)
+    for owner in owners:
+        owner.close()
+    texts = ("The service shop has no usable instance", "For the reasons: scuttled services shop")
+    down = alert("ServiceDown") | {"service": "shop"}
+    check(before, during, down, alert("Problem", "n0", "warning"), texts=texts)
 
 
 def test_the_death_of_most_machines_is_one_alert(virtual, check):

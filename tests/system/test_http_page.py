@@ -116,6 +116,8 @@ def test_the_page_follows_services_and_shows_their_text_as_text(fleet, browser):
     a.set_many({"svc-drain/a": MARKUP})
     page.until(f"{cells}[3] === 'draining'")
     assert {MARKUP, machine} <= set(page.run(cells))
+    a.set_many({f"svc-drain/{machine}": "too"})
+    page.until("document.querySelector('#health.bad')?.textContent.includes('service web has no')")
     assert page.complaints() == []
 
 

@@ -181,6 +181,21 @@ def test_failing_instances_are_answers_only_with_fail_open(fleet, three, own, fa
     assert answers(c, "db") == left
 
 
+def test_status_names_a_service_without_an_answer_on_every_machine(fleet, three, own):
+    a, _, c = three
+    shop = own(c, "shop")
+    shop.fail(), c.web.fail()
+    fleet.time.sleep(3)
+    for daemon in three:
+        status = daemon.ask("status")
+        assert status["unanswered"] == ["shop"]
+        assert status["headline"].endswith("; service shop has no usable instance")
+    a.cli("status", "--check")
+    shop.report(), shop.report()
+    fleet.time.sleep(2)
+    assert "shop" not in a.ask("status")["headline"]
+
+
 def test_a_second_owner_of_an_instance_is_refused(daemon, own):
     own(daemon)
     with daemon.client() as client, pytest.raises(Refused, match="already registered"):

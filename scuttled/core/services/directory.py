@@ -117,6 +117,10 @@ class Directory:
         """Return the services that have an instance, in any state."""
         return sorted(self._hosts.keys() | self._leases.keys())
 
+    def unanswered(self) -> list[str]:
+        """Return the services that have an instance, but no answer."""
+        return [n for n in self.names() if not any(each.is_answer for each in self.instances(n))]
+
     def instances(self, name: str) -> tuple[Instance, ...]:
         """Return the instances of a service, sorted. It is the same object until one may differ."""
         view = self._views.get(name)

@@ -33,7 +33,7 @@ from scuttled.system.histogram import BOUNDS_S, Histogram
 from scuttled.system.threads import in_thread_or_inline
 
 PAUSE_SAMPLE_S = 0.05  # interval between measurements of the event loop
-SERVICES_MAX = 500  # that have a label; the later ones by name are added up
+SERVICES_MAX = 500  # that have a label, and as many without an answer; the others are added up
 OTHER_SERVICES = "_other"  # the label of that sum, which is no valid name
 
 Timing = Mapping[str, Any]
@@ -179,7 +179,9 @@ def _metrics(status: StatusFields) -> Iterator[Metric]:
 
 def _services(instances: Sequence[Instance]) -> Iterator[Metric]:
     """Yield counts by service. Zeros are included, so that an alert can compare with them."""
-    named = set(sorted({instance.name for instance in instances})[:SERVICES_MAX])
+    names = {instance.name for instance in instances}
+    unanswered = names - {instance.name for instance in instances if instance.is_answer}
+    named = {*sorted(names)[:SERVICES_MAX], *sorted(unanswered)[:SERVICES_MAX]}
     states: Counter[tuple[str, str]] = Counter()
     answers: Counter[tuple[str]] = Counter()
     for instance in instances:

@@ -387,7 +387,8 @@ class TopApp(App[int]):
             limit = _PROBLEMS_MAX_TALL if is_tall else _PROBLEMS_MAX
             texts, self._members.in_header = problem_lines(self._feed, width, len(right), limit)
             is_behind = not status.get("caught_up", True)
-            color = RED if status["problems"] else YELLOW if is_behind else GREEN
+            is_bad = status["problems"] or status.get("unanswered")
+            color = RED if is_bad else YELLOW if is_behind else GREEN
         else:
             texts, color = ["waiting for the daemon"], DIM
         left = output.pad(texts[0], max(width - len(right), 0))

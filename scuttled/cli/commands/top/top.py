@@ -39,8 +39,8 @@ def top(
 
     In a pipe, with -n or -j, or if TERM is dumb, it prints one line per interval. In a pipe: lines
     of TIME NAME NODE HEALTHY PEERS_UP PEERS_CONFIGURED MEMBERS KEYS RATE_IN RATE_OUT LAG PROBLEMS
-    MEMBERS_UP MEMBERS_SILENT SUMMARY CAUGHT_UP. Rates are updates per second. LAG is the number of
-    updates that the peer furthest behind has not acknowledged.
+    MEMBERS_UP MEMBERS_SILENT SUMMARY CAUGHT_UP UNANSWERED (services). Rates are updates per second.
+    LAG is the number of updates that the peer furthest behind has not acknowledged.
 
     Examples:
         scuttled top
@@ -128,6 +128,8 @@ def _format_line(settings: Settings, status: StatusFields) -> str:
     fields["problems"] = status["problems"] if settings.json else "; ".join(status["problems"])
     newer: Final = ("members_up", "members_silent", "summary", "caught_up")
     fields |= {name: status.get(name) for name in newer}
+    unanswered = status.get("unanswered", [])
+    fields["unanswered"] = unanswered if settings.json else ",".join(unanswered)
     if settings.json:
         return output.json_line({"time": rfc3339(now_ms), "time_ms": now_ms, **fields})
     return output.plain_line([rfc3339(now_ms), *fields.values()], "-")

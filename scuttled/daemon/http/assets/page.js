@@ -76,10 +76,12 @@ function showDaemon() {
   const headline = (!isAway && status.headline) || problems[0]?.words || status.summary;
   const isAlsoBehind = behind && !isAway && problems.length > 0 && problems[0].code !== "catch-up";
   setText(byId("health"), escaped(headline) + (isAlsoBehind ? "; not caught up" : ""));
-  setClass(byId("health"), problems.length ? "bad" : behind ? "late" : "good");
+  const unanswered = status?.unanswered?.length;
+  setClass(byId("health"), problems.length || unanswered ? "bad" : behind ? "late" : "good");
   if (!status) return;
   setText(byId("name"), escaped(status.name));
-  const verdict = problems.length ? (isAway ? "away" : plural(problems.length, "problem")) : behind ? "not caught up" : "healthy";
+  const verdict = problems.length ? (isAway ? "away" : plural(problems.length, "problem"))
+    : unanswered ? "a service is down" : behind ? "not caught up" : "healthy";
   document.title = `${escaped(status.name)}: ${verdict}`;
   const facts = [
     status.cluster === "default" ? "" : `cluster ${escaped(status.cluster)}`,
