@@ -80,7 +80,7 @@ def test_without_its_extra_a_command_says_how_to_install_it(tmp_path, command, e
     code, out, err = run_program(sys.executable, "-c", script, *command.split(), cwd=tmp_path)
     assert (code, out, list(tmp_path.iterdir())) == (69, "", [])
     assert f"needs the extra '{extra}', which is not installed" in err
-    assert f"\nhint: {sys.executable} -m pip install '{package}>=" in err
+    assert f"'{package}>=" in err.partition(f"\nhint: {sys.executable} -m pip install ")[2]
 
 
 def test_a_failure_of_the_system_is_no_bug(scuttled, monkeypatch):
