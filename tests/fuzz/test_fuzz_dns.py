@@ -29,8 +29,9 @@ def test_changed_queries_get_a_small_valid_answer_or_none(number):
             query[at : at + rng.randrange(3)] = rng.choice((rng.randbytes(1), b"\0", pointer))
         queries.append(bytes(query))
     for query in queries:
-        answer = zone.answer(query, None, True, False)
+        answer = zone.answer(query, None, True, False, "10.0.0.53")
         assert bool(answer) == (len(query) >= 12 and query[2] < 0x80), query
         assert len(answer) <= 3 * len(query), query
-        if len(answer) > 12:
-            assert from_wire(answer).id == int.from_bytes(query[:2]), query
+        if answer:  # without its opcode, since dnspython rejects unknown ones
+            parsed = from_wire(answer[:2] + bytes([answer[2] & 0x87]) + answer[3:])
+            assert parsed.id == int.from_bytes(query[:2]), query

@@ -7,8 +7,8 @@ from scuttled.api.services import Instance
 from scuttled.daemon.dns.zone import Zone
 
 
-def instance(address, port=80, *, tags=(), is_answer=True):
-    return Instance("web", "a", "", address, port, "passing", 0, "", tags, is_answer)
+def instance(address, port=80, *, tags=(), is_answer=True, meta=()):
+    return Instance("web", "a", "", address, port, "passing", 0, "", tags, is_answer, meta)
 
 
 def zone_of(services, *, knows=True):

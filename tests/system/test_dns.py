@@ -5,6 +5,7 @@ import socket
 import dns.query
 import pytest
 from dns.message import from_wire, make_query
+from support.namespaces import cable, machines
 from support.waiting import PATIENCE_S
 
 from scuttled.errors import Unavailable
@@ -30,6 +31,27 @@ def test_on_a_wildcard_address_the_answer_comes_from_the_address_that_was_asked(
         client.settimeout(PATIENCE_S)
         client.sendto(QUERY.to_wire(), asked)
         assert client.recvfrom(512)[1] == asked
+
+
+@pytest.mark.parametrize(
+    ("own", "client"),
+    [("fe80::1", "fd00::2"), ("fe80::1", "fe80::2"), ("169.254.1.1", "169.254.1.2")],
+)
+def test_a_link_local_address_answers_on_the_link_of_the_query(fleet, own, client):
+    family, kind = (socket.AF_INET6, "AAAA") if ":" in own else (socket.AF_INET, "A")
+    with machines("a", "b", "c") as (a, b, c):
+        cable(a, "169.254.2.1/16", c, "")  # the routing table prefers this link
+        cable(a, "fe80::1/64,fd00::1/64,169.254.1.1/16", b, f"{client}/16")
+        for name in ("all", "eth1"):
+            a.set_knob(f"net/ipv4/conf/{name}/rp_filter", 0)
+        fleet.daemon("a", args=["--dns", "[::]:7953"], prefix=a.prefix)
+        with b.entered(), socket.socket(family, socket.SOCK_DGRAM) as sock:
+            link = (0, socket.if_nametoindex("eth0")) if ":" in own else ()
+            sock.settimeout(PATIENCE_S)
+            sock.bind((client, 0, *link))
+            sock.connect((own, 7953, *link))
+            sock.send(make_query("ns.addr.scuttled.internal", kind).to_wire())
+            assert str(from_wire(sock.recv(512)).answer[0][0]) == own
 
 
 def test_queries_wait_at_the_sockets_of_systemd_while_the_daemon_is_stopped(fleet):

@@ -12,7 +12,7 @@ from scuttled.core.replica.update import Instant
 from scuttled.errors import CantCreate
 from scuttled.system.logs import FROM_STRANGERS
 from scuttled.system.transport.streams import open_listeners, socket_address
-from scuttled.util.address import is_loopback
+from scuttled.util.address import is_loopback, to_ip
 
 logger = logging.getLogger(__name__)
 
@@ -27,8 +27,10 @@ _HINT = "choose another address with --dns ADDR"
 
 _is_local = lru_cache(maxsize=256)(is_loopback)
 
-# Takes a query, the time, whether it came by UDP, and whether from loopback. b"" is no answer.
-Answer = Callable[[bytes, Instant, bool, bool], bytes]
+# Takes a query, the time, whether it came by UDP, whether from loopback, and the IP address to
+# which it was sent. b"" is no answer.
+Answer = Callable[[bytes, Instant, bool, bool, str], bytes]
+Ancillary = tuple[int, int, bytes]
 
 
 class DnsServer:
@@ -88,8 +90,9 @@ class DnsServer:
             with suppress(OSError):
                 for _ in range(BATCH):
                     query, ancillary, _, sender = sock.recvmsg(QUERY_BYTES_MAX, _ANCILLARY_BYTES)
-                    if answer := self._try(query, is_udp=True, host=sender[0]):
-                        sock.sendmsg([answer], _source_of_answer(ancillary), 0, sender)
+                    own_ip, source = _way_back(sender[0], *ancillary)
+                    if answer := self._try(query, sender[0], own_ip or _own_ip(sock), is_udp=True):
+                        sock.sendmsg([answer], source, 0, sender)
 
     async def serve_connection(self, stream: trio.SocketStream) -> None:
         """Answer the queries of a TCP connection, and close it at the end."""
@@ -100,7 +103,7 @@ class DnsServer:
         scope = trio.CancelScope()
         try:
             with scope, suppress(OSError, EOFError, trio.BrokenResourceError):
-                host = stream.socket.getpeername()[0]
+                host, own_ip = stream.socket.getpeername()[0], _own_ip(stream.socket)
                 while not scope.cancel_called:
                     self._connections.pop(scope, None)
                     self._connections[scope] = None
@@ -108,7 +111,7 @@ class DnsServer:
                     size = int.from_bytes(await _receive(stream, 2))
                     if size > QUERY_BYTES_MAX:
                         break
-                    answer = self._try(await _receive(stream, size), is_udp=False, host=host)
+                    answer = self._try(await _receive(stream, size), host, own_ip, is_udp=False)
                     if not answer:
                         break
                     await stream.send_all(len(answer).to_bytes(2) + answer)
@@ -116,9 +119,9 @@ class DnsServer:
             self._connections.pop(scope, None)
             await trio.aclose_forcefully(stream)
 
-    def _try(self, query: bytes, *, is_udp: bool, host: str) -> bytes:
+    def _try(self, query: bytes, host: str, own_ip: str, *, is_udp: bool) -> bytes:
         try:
-            return self._answer(query, self._now(), is_udp, _is_local(host))
+            return self._answer(query, self._now(), is_udp, _is_local(host), own_ip)
         except Exception:
             logger.exception("a bug: no answer to a DNS query from %s", host, extra=FROM_STRANGERS)
             return b""
@@ -134,15 +137,24 @@ async def _receive(stream: trio.SocketStream, size: int) -> bytes:
     return data
 
 
-def _source_of_answer(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int, bytes]]:
-    """Return the ancillary data that sends an answer from the address that was asked.
+def _own_ip(sock: socket.socket | trio.socket.SocketType) -> str:
+    return str(to_ip(sock.getsockname()[0]))
+
+
+@lru_cache(maxsize=256)
+def _way_back(client: str, *ancillary: Ancillary) -> tuple[str, Sequence[Ancillary]]:
+    """Return the address that was asked, and the ancillary data that sends an answer from it.
 
     On a wildcard address, the kernel may choose another one, and clients ignore such an answer. The
-    interface is left to the routing table.
+    interface is left to the routing table, except that a link-local address may be on any of them.
     """
+    is_on_link = to_ip(client).is_link_local
     for level, kind, data in ancillary:
         if (level, kind) == (socket.IPPROTO_IP, _IP_PKTINFO):  # interface, source, destination
-            return [(level, kind, bytes(4) + data[8:12] + bytes(4))]
+            interface = data[:4] if is_on_link else bytes(4)
+            return socket.inet_ntoa(data[8:12]), [(level, kind, interface + data[8:12] + bytes(4))]
         if (level, kind) == (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO):  # address, interface
-            return [(level, kind, data[:16] + bytes(4))]
-    return []
+            own = to_ip(socket.inet_ntop(socket.AF_INET6, data[:16]))
+            is_on_link |= own.version == 6 and own.is_link_local
+            return str(own), [(level, kind, data if is_on_link else data[:16] + bytes(4))]
+    return "", []

@@ -10,7 +10,7 @@ from scuttled.daemon.dns.server import CONNECTIONS_MAX, QUERY_S, DnsServer
 
 def connect(nursery, server):
     ours, theirs = trio.testing.memory_stream_pair()
-    socket = SimpleNamespace(getpeername=lambda: ("127.0.0.1", 1))
+    socket = SimpleNamespace(getpeername=lambda: ("::1", 1), getsockname=lambda: ("::1", 53))
     methods = {name: getattr(theirs, name) for name in ("receive_some", "send_all", "aclose")}
     nursery.start_soon(server.serve_connection, SimpleNamespace(socket=socket, **methods))
     return ours
