@@ -29,6 +29,11 @@ spec:
       labels:
         app.kubernetes.io/name: scuttled
     spec:
+      # Pods on a tainted node need their daemon, too.
+      tolerations:
+        - operator: Exists
+      nodeSelector:
+        kubernetes.io/os: linux
       automountServiceAccountToken: false
       # Otherwise a Service named scuttled-web would add variables that look like settings.
       enableServiceLinks: false
@@ -64,7 +69,8 @@ spec:
             - {name: SCUTTLED_TLS_CA, value: /etc/scuttled/tls/ca.crt}
             - {name: SCUTTLED_TLS_CERT, value: /etc/scuttled/tls/pods.crt}
             - {name: SCUTTLED_TLS_KEY, value: /etc/scuttled/tls/pods.key}
-            - {name: SCUTTLED_HTTP_METRICS, value: "0.0.0.0:7962"}
+            - {name: SCUTTLED_HTTP_METRICS, value: "[::]:7962"}
+            - {name: SCUTTLED_DNS, value: "[::]:7953"}
           ports:
             - {name: gossip, containerPort: 7960}
             - {name: metrics, containerPort: 7962}
