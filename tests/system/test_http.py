@@ -267,6 +267,8 @@ def test_the_answers_match_the_openapi_document(address, tmp_path):
         *(sys.executable, "-m", "schemathesis.cli", "run", f"http://{address}/openapi.json"),
         *("--phases", "coverage", "--generation-deterministic"),
         *("--exclude-path", "/v1/watch", "--exclude-checks", EVERY_CHECK_BUT, "--no-color"),
+        # The daemon would check the addresses that it makes up.
+        *("--exclude-operation-id", "register"),
     ]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout

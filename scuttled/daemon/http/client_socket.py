@@ -12,12 +12,37 @@ import os
 import select
 import socket
 import struct
+from contextlib import suppress
 
 import trio
 
+from scuttled.errors import UsageError
 from scuttled.system.transport.tls import transport_of
+from scuttled.util.address import to_ip
 
 RECEIVE_BYTES = 64 << 10
+_NETWORK_NAMESPACE = (socket.SOL_SOCKET, 71, 8)  # SO_NETNS_COOKIE, since Linux 5.14
+
+
+def client_host(stream: trio.SocketStream) -> str:
+    """Return the IP address of the client, or "" if it is that of this machine.
+
+    Raises UsageError if the connection shows none that others could use.
+    """
+    hint = "add the parameter address=IP"
+    if stream.socket.family == socket.AF_UNIX:
+        # Both ends of the connection belong to the namespace of the client.
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as own:
+            if stream.socket.getsockopt(*_NETWORK_NAMESPACE) != own.getsockopt(*_NETWORK_NAMESPACE):
+                raise UsageError("the client is in another network namespace", hint=hint)
+        return ""
+    try:
+        ip = to_ip(stream.socket.getpeername()[0])
+    except OSError:
+        raise UsageError("the client has disconnected") from None
+    if ip.is_link_local:
+        raise UsageError(f"the client has the link-local address {ip}", hint=hint)
+    return "" if ip.is_loopback else str(ip)
 
 
 def has_stopped_sending(stream: trio.SocketStream) -> bool:

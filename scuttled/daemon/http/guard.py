@@ -62,9 +62,11 @@ def rejection(
     host = headers.get("host", "")
     if path in OPEN_TO_ALL:
         return None
-    if own_address is not None:
+    # Through a proxy, a form can send a POST even to a Unix socket.
+    if own_address is not None or method == "POST":
         if answer := _cross_site_rejection(request):
             return answer
+    if own_address is not None:
         # A client with the token is trusted, whatever Host header it sends.
         if rules.token:
             given = _parse_authorization(headers.get("authorization", ""))

@@ -62,22 +62,37 @@ class Request(NamedTuple):
             by_name,
         )
 
-    def query(self, *allowed: str, repeatable: str | None = None) -> dict[str, str]:
+    def query(self, *allowed: str, repeatable: tuple[str, ...] = ()) -> dict[str, str]:
         """Return the parameters of the query, except `repeatable`, which may be repeated.
 
         Raises UsageError for an unknown parameter, or one that is repeated.
         """
         values: dict[str, str] = {}
         for name, value in self.parameters:
-            if name == repeatable:
+            if name in repeatable:
                 continue
             if name not in allowed:
-                known = ", ".join(filter(None, [*allowed, repeatable])) or "none"
+                known = ", ".join([*allowed, *repeatable]) or "none"
                 raise UsageError(f"unknown parameter {name!r:.60}, expected {known}")
             if name in values:
                 raise UsageError(f"duplicate parameter {name!r}")
             values[name] = value
         return values
+
+    def values(self, name: str) -> list[str]:
+        """Return the values of a parameter that may be repeated."""
+        return [value for each, value in self.parameters if each == name]
+
+    def pairs(self, parameter: str, separator: str) -> dict[str, str]:
+        """Return names and values of a parameter such as `meta=NAME=VALUE`. Raises UsageError."""
+        pairs = {}
+        for text in self.values(parameter):
+            name, found, value = text.partition(separator)
+            if not found or name in pairs:
+                expected = f"NAME{separator}VALUE, and each name once"
+                raise UsageError(f"invalid {parameter} {text!r:.80}: expected {expected}")
+            pairs[name] = value
+        return pairs
 
 
 def switch(query: Mapping[str, str], name: str, *, default: bool = False) -> bool:
@@ -112,6 +127,7 @@ class Answer:
     headers: dict[str, str] = field(default_factory=dict)
     close: Callable[[], object] = lambda: None  # ends what `body` reads from
     filler: bytes = b""  # of a body without an end: what clients ignore between its pieces
+    is_held: bool = False  # the connection ends as soon as the client closes its sending side
 
 
 class HttpError(Exception):

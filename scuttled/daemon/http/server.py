@@ -33,6 +33,7 @@ from scuttled.daemon.http.guard import (
 )
 from scuttled.daemon.http.messages import Answer, Request, answer_to, error_answer
 from scuttled.daemon.http.metrics import Metrics
+from scuttled.daemon.http.registry import Registry
 from scuttled.errors import UNAVAILABLE, CantCreate, DataError, ScuttledError, TimedOut
 from scuttled.system.environment import Environment
 from scuttled.system.error_text import first_error
@@ -160,6 +161,11 @@ class HttpConnection:
             await self._send(h11.Data(data=filler))
             await trio.sleep(CHECK_S)
 
+    async def drop_until_end(self) -> None:
+        """Drop what the client sends, until it closes its sending side."""
+        while await self._socket.receive():
+            pass
+
     async def send(self, answer: Answer) -> None:
         """Send an answer.
 
@@ -216,8 +222,7 @@ class HttpConnection:
             with trio.move_on_after(LINGER_S):
                 if isinstance(self._stream, trio.abc.HalfCloseableStream):  # not with TLS
                     await self._stream.send_eof()
-                while await self._socket.receive():
-                    pass
+                await self.drop_until_end()
         with trio.move_on_after(LINGER_S):
             await self._stream.aclose()
 
@@ -309,6 +314,7 @@ class HttpServer:
         environment: Environment,
         serve_caller: ServeCaller,
         may_only_read: Callable[[int | None], bool],
+        registry: Registry,
     ) -> None:
         """Prepare the server. Raises ConfigError.
 
@@ -324,6 +330,7 @@ class HttpServer:
         self._environment = environment
         self._serve_caller = serve_caller
         self._may_only_read = may_only_read
+        self._registry = registry
         self._rules, self._tls = read_rules(config, environment)
         self._places = Places(CONNECTIONS_MAX)
         self._metrics_places = Places(METRICS_CONNECTIONS_MAX)
@@ -424,6 +431,7 @@ class HttpServer:
             logger.exception("a bug in the HTTP connection with %s", remote_name(stream))
         finally:
             places.remove(stream)
+            self._registry.release(stream)
             await trio.aclose_forcefully(stream)
 
     async def _serve_requests(
@@ -436,6 +444,7 @@ class HttpServer:
         """Answer the requests of one client until it disconnects. `guard` may reject them."""
         async with trio.open_nursery() as nursery:
             client = InnerClient(self._serve_caller, nursery)
+            handlers = (self._metrics.answer, partial(self._registry.answer, stream))
 
             async def wait_for_end() -> None:
                 # This polls, since requests that were sent ahead hide the end from a reader.
@@ -454,6 +463,10 @@ class HttpServer:
                 await wait_for_end()
                 await connection.probe(filler)
 
+            async def cancel_on_end() -> None:
+                await connection.drop_until_end()
+                nursery.cancel_scope.cancel()
+
             try:
                 while (request := await connection.next_request()) is not None:
                     answer = guard(request)
@@ -464,11 +477,13 @@ class HttpServer:
                         answer = answer or answer_to(error)
                     async with trio.open_nursery() as answering:
                         answering.start_soon(cancel_on_disconnect)
-                        answer = answer or await respond(request, client, self._metrics.answer)
+                        answer = answer or await respond(request, client, *handlers)
                         answering.cancel_scope.cancel()
                     async with trio.open_nursery() as sending:
                         if answer.filler and request.method != "HEAD":
                             sending.start_soon(probe_on_disconnect, answer.filler)
+                        if answer.is_held:
+                            sending.start_soon(cancel_on_end)
                         await connection.send(answer)
                         sending.cancel_scope.cancel()
             except h11.RemoteProtocolError as error:

@@ -1,5 +1,6 @@
 """GET /services[/NAME]: the instances as JSON, also in the formats of Prometheus and Traefik."""
 
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -15,13 +16,15 @@ async def list_services(request: Request, client: Client) -> Answer:
 
     A service without instances is an empty list, not an error, for the same reason.
     """
-    form = request.query("format").get("format", "json")
+    form = request.query("format", repeatable=("tag", "meta")).get("format", "json")
     if form not in _FORMATS:
         raise UsageError(f"format={form:.60}, expected {', '.join(_FORMATS)}")
     name = request.path.removeprefix("/services").removeprefix("/")
     if request.path != "/services":
         check_service_name(name)
+    tags, meta = set(request.values("tag")), set(request.pairs("meta", "=").items())
     instances = await client.services(name, all=True)
+    instances = [each for each in instances if tags <= {*each.tags} and meta <= {*each.meta}]
     return Answer(f"{to_json(_FORMATS[form](instances))}\n".encode(), JSON)
 
 
@@ -42,7 +45,14 @@ def _prometheus(instances: list[Instance]) -> object:
                 "__meta_scuttled_machine": instance.machine,
                 "__meta_scuttled_state": instance.state,
                 "__meta_scuttled_answer": to_json(instance.is_answer),
-                "__meta_scuttled_tags": ",".join(["", *instance.tags, ""]),
+                "__meta_scuttled_tags": ",".join(
+                    ["", *(tag.replace(",", "%2C") for tag in instance.tags), ""]
+                ),
+                # One invalid label name would make Prometheus reject all targets.
+                **{
+                    "__meta_scuttled_meta_" + re.sub("[^A-Za-z0-9]", "_", name): value
+                    for name, value in instance.meta
+                },
             },
         }
         for instance in instances
@@ -52,13 +62,16 @@ def _prometheus(instances: list[Instance]) -> object:
 def _traefik(instances: list[Instance]) -> object:
     """Return a configuration for the HTTP provider, whose servers are the answers.
 
-    A service without answers stays, since routers refer to it.
+    A service without answers stays, since routers refer to it. Traefik has no field for
+    metadata, so only `scheme` has an effect.
     """
     services: dict[str, Any] = {}
     for instance in instances:
         service = services.setdefault(instance.name, {"loadBalancer": {"servers": []}})
         if instance.is_answer:
-            service["loadBalancer"]["servers"].append({"url": f"http://{_url_host(instance)}"})
+            scheme = dict(instance.meta).get("scheme")
+            scheme = scheme if scheme in ("https", "h2c") else "http"
+            service["loadBalancer"]["servers"].append({"url": f"{scheme}://{_url_host(instance)}"})
     return {"http": {"services": services}} if services else {}
 
 

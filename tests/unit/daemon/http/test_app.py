@@ -24,6 +24,7 @@ from scuttled.daemon.http import app, metrics, server
 from scuttled.daemon.http.app import respond
 from scuttled.daemon.http.messages import Answer, Request
 from scuttled.daemon.http.metrics import Metrics
+from scuttled.daemon.http.registry import Registry
 from scuttled.daemon.http.server import HttpServer, InnerClient
 from scuttled.errors import Unavailable
 from scuttled.system.environment import Environment
@@ -44,7 +45,7 @@ async def site():
             given = {"content-type": "text/plain", **headers}
             named = [(key.replace("_", "-").encode(), text.encode()) for key, text in given.items()]
             request = Request.of(method, target.encode(), named)._replace(body=body)
-            return await respond(request, client, Metrics().answer)
+            return await respond(request, client, Metrics().answer, None)
 
         yield ask
         client.close()
@@ -174,9 +175,9 @@ async def test_services_are_listed_in_three_formats():
 
 async def test_invalid_requests_for_services_are_rejected():
     async with site() as ask:
-        for target in ("/", "/Web", "/a/b", "/%ff", "?format=xml", "?tag=a"):
+        for target in ("/", "/Web", "/a/b", "/%ff", "?format=xml", "?tags=a", "?meta=a"):
             assert (await ask("GET", f"/services{target}")).status == 400, target
-        assert (await ask("PUT", "/services/web")).status == 405
+        assert (await ask("PUT", "/services")).status == 405
 
 
 async def test_a_joining_node_lists_no_services_but_has_metrics(monkeypatch, without_status):
@@ -228,10 +229,11 @@ async def read_until(client, wanted):
 @asynccontextmanager
 async def a_server():
     """Yields an HTTP server, and a function that listens for it and returns the address."""
-    control = Control(Member(1).node, a_door(), read_clocks)
+    control = Control(node := Member(1).node, a_door(), read_clocks)
     config = Config(name="n1", data="", socket="")
+    registry = Registry(None, node, Environment(), None)
     async with trio.open_nursery() as nursery:
-        web = HttpServer(config, Environment(), control.serve, lambda uid: False)
+        web = HttpServer(config, Environment(), control.serve, lambda uid: False, registry)
         yield web, partial(serve, nursery)
         nursery.cancel_scope.cancel()
 

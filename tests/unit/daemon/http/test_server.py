@@ -147,7 +147,7 @@ async def test_a_chunk_without_its_line_end_is_rejected():
 
 
 async def test_a_bug_is_logged_and_answered_with_500(caplog):
-    answer = await respond(Request("GET", "/readyz", [], {}), None, None)
+    answer = await respond(Request("GET", "/readyz", [], {}), None, None, None)
     assert answer.status == 500
     assert b"a bug: AttributeError" in answer.body
     assert "a bug in the HTTP request GET '/readyz'" in caplog.text
@@ -177,6 +177,6 @@ async def test_a_quiet_watch_is_kept_alive_although_clocks_rise():
             return StreamPart([], {"default": {}}, None)
 
     client = SimpleNamespace(stream=lambda op, live, **fields: Clocks(None, op, fields, None))
-    pieces = (await respond(Request("GET", "/v1/watch", [], {}), client, None)).body
+    pieces = (await respond(Request("GET", "/v1/watch", [], {}), client, None, None)).body
     async with aclosing(pieces):
         assert [await anext(pieces) for _ in range(3)] == [b"retry: 1000\n", b":\n", b":\n"]
