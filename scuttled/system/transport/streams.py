@@ -78,6 +78,8 @@ async def open_listeners(text: str) -> list[trio.SocketListener]:
     except OSError as error:
         for listener in listeners:
             await listener.aclose()
+        if address.host == WILDCARD_HOST and error.errno == errno.EAFNOSUPPORT:
+            return await open_listeners(f"0.0.0.0:{address.port}")  # the kernel has no IPv6
         hint = ""
         if error.errno == errno.EADDRINUSE or isinstance(error.__cause__, ExceptionGroup):
             hint = "scuttled status, to see if another daemon runs here; "

@@ -1,5 +1,6 @@
 """Streams between nodes: listening, dialling, and their errors."""
 
+import errno
 import socket
 
 import pytest
@@ -155,3 +156,15 @@ async def test_a_name_that_cannot_exist_is_a_configuration_error():
             await look_up(text)
     with pytest.raises(ConfigError, match="invalid host name"):
         await look_up("ü" * 62)
+
+
+async def test_the_wildcard_address_works_on_a_kernel_without_ipv6(monkeypatch):
+    def only_ipv4(family, *rest, real=trio.socket.socket):
+        if family == trio.socket.AF_INET6:
+            raise OSError(errno.EAFNOSUPPORT, "not supported")
+        return real(family, *rest)
+
+    monkeypatch.setattr(trio.socket, "socket", only_ipv4)
+    [listener] = await streams.open_listeners("[::]:0")
+    async with listener:
+        assert listener.socket.family == trio.socket.AF_INET
