@@ -1,6 +1,6 @@
 """Keep small, changing facts in sync on all your machines, without a central server.
 
-For use in a program: `from scuttled import Map, replicate` (docs/library.md). The public names are
+For use in a program: `from scuttled import Map, replicate` (library.md). The public names are
 imported on first use, since the command line must start fast.
 """
 

@@ -34,7 +34,7 @@ def test_the_image_has_the_standard_features():
 
 
 def test_the_manual_lists_every_extra_with_its_packages():
-    page = (ROOT / "scuttled" / "docs" / "operations.md").read_text("utf-8")
+    page = (ROOT / "scuttled" / "docs" / "reference/operations.md").read_text("utf-8")
     section = page.partition("\n## Extras\n")[2].partition("\n## ")[0]
     listed = dict(re.findall(r"(?m)^\| `(\w+)` \|.*\| (.*) \|$", section))
     assert listed == {

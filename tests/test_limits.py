@@ -1,4 +1,4 @@
-"""The tables of limits in docs/operations.md agree with the constants that enforce them.
+"""The tables of limits in docs/reference/operations.md agree with the constants that enforce them.
 
 To add a limit, add its row to a table there, and to ROWS here.
 """
@@ -156,7 +156,7 @@ ROWS = {
 
 # Constants in messages that need no row, or whole packages of them.
 UNLISTED = (
-    # Between nodes: docs/protocol.md and docs/security.md have those that users can reach.
+    # Between nodes: protocol.md and security.md have those that users can reach.
     *(
         "core.protocol.",
         "system.transport.tls.",
@@ -200,7 +200,7 @@ def value_of(constant):
 
 def documented():
     """Return the first cell of each row without links, and the numbers in its second cell."""
-    page = (PACKAGE / "docs" / "operations.md").read_text("utf-8")
+    page = (PACKAGE / "docs" / "reference/operations.md").read_text("utf-8")
     section = page.partition("\n## Limits\n")[2].partition("\n## ")[0]
     rows = []
     for line in section.splitlines():

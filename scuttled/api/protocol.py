@@ -14,7 +14,7 @@ It handles request numbers, the assignment of replies to requests, and the daemo
 blocking client and `scuttled.aio`. These only add a socket and waiting. The greeting is sent in one
 write with the first request, so a command takes one round trip.
 
-docs/control.md describes the operations and their fields.
+docs/reference/control.md describes the operations and their fields.
 """
 
 from collections.abc import Callable, Iterator

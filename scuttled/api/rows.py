@@ -1,4 +1,4 @@
-"""Named fields for the rows of streams, which are lists on the wire (see docs/control.md).
+"""Named fields for the rows of streams, which are lists on the wire (see control.md).
 
 The daemon creates them, and clients read them with `ChangeRow.of(row)`. Later versions may append
 fields, which are ignored. This is not part of `client`, since most commands never read a row.

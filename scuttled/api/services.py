@@ -1,6 +1,6 @@
 """Services as clients and the daemon share them: what is registered, and what is listed. Pure.
 
-See docs/services.md.
+See docs/reference/services.md.
 """
 
 import re

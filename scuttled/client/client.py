@@ -9,7 +9,7 @@
             print(change.op, change.key, change.value)
 
 Besides simple methods like these there are `request`, and `stream` for operations that return rows.
-They give access to everything in docs/control.md. All errors are subclasses of ScuttledError. The
+They give access to everything in control.md. All errors are subclasses of ScuttledError. The
 class is the kind of error; `message` and `hint` are texts for users.
 
 A signal handler may raise an exception during any call here without losing data: rows and changes

@@ -1,4 +1,4 @@
-"""Models in programs without a daemon, saved in files and replicated: see docs/library.md.
+"""Models in programs without a daemon, saved in files and replicated: see library.md.
 
 Names of npm `scuttlebutt` that are not just the same in Python's spelling:
 

@@ -2,7 +2,7 @@
 
 Real processes on this machine. Machines are noisy, so all are measured in turn, several rounds of
 it, and only the ratios of the medians hold elsewhere. Programs that are not installed are left out.
-docs/performance.md has the latest answer.
+docs/internals/performance.md has the latest answer.
 
 Single writes are sensitive to cold caches: putting a key into a map takes 13 us on a busy
 processor, 20 to 40 us after 1 ms of sleep, and 130 us after 5 ms.

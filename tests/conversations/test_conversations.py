@@ -2,7 +2,7 @@
 
 Each file begins with its story, and a function of the same name here plays it. After a change that
 is meant, `REWRITE=1 pytest tests/conversations` writes the files, and their diff shows what becomes
-different between nodes: docs/protocol.md is then to say so, too.
+different between nodes: docs/internals/protocol.md is then to say so, too.
 
 Sources and node ids are shown as n1, n2 (a later life as n2.2), timestamps as milliseconds since
 the conversation's beginning and a counter (@0.1), so that all of it can be read and compared.

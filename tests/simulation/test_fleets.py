@@ -13,7 +13,7 @@ from scuttled.simulation.ledger import EXCEPTIONS
 from scuttled.simulation.scenarios import named_scenarios
 from scuttled.simulation.trial import run_fleet
 
-PAGE = Path(__file__).parents[2] / "scuttled" / "docs" / "simulation.md"
+PAGE = Path(__file__).parents[2] / "scuttled" / "docs" / "internals/simulation.md"
 README = Path(__file__).parents[2] / "README.md"
 
 

@@ -1,4 +1,4 @@
-"""Random lives of a fleet on which two operators use `scuttled run`: see docs/simulation.md.
+"""Random lives of a fleet on which two operators use `scuttled run`: see simulation.md.
 
 Daemons, `run` and `on --orders` are the real ones. Only the ordered command is simulated.
 """

@@ -191,7 +191,7 @@ class Daemon:
         return socket.create_connection((host, int(port)), PATIENCE_S)
 
     def ask(self, op, **fields):
-        """Return the answer to a request of docs/control.md."""
+        """Return the answer to a request of docs/reference/control.md."""
         with self.client() as client:
             return client.request(op, **fields)
 

@@ -148,13 +148,13 @@ def install_and_join(guest, start):
     invite, join = typed(ROOT / "README.md", "Run it as a service")[-2:]
     line = guest.run(f"{invite} 2>/dev/null")
     guest.run(re.sub(r"scuttled-\w+…", line, join).replace("scuttled ", f"{DB1} ", 1))
-    guest.run(fenced(DOCS / "services.md", "systemctl enable scuttled-dns"))
+    guest.run(fenced(DOCS / "reference/services.md", "systemctl enable scuttled-dns"))
     assert "status: NXDOMAIN" in guest.run("dig +time=300 @127.0.0.1 -p 7953 x.scuttled.internal")
     assert_replicates(guest, "joined")
 
 
 def stop_and_start(guest):
-    guest.run(fenced(DOCS / "operations.md", "systemctl stop"))
+    guest.run(fenced(DOCS / "reference/operations.md", "systemctl stop"))
     assert_stays_stopped(guest)
     guest.run("systemctl start scuttled")
     assert states(guest, f"scuttled {SOCKETS}") == {"active"}
@@ -184,7 +184,7 @@ def break_the_installation(guest):
 
 def follow_the_state(guest):
     """As root, nginx can be served. A rule of the daemon names its sandbox."""
-    page = DOCS / "render.md"
+    page = DOCS / "reference/render.md"
     guest.run(f"cat > /etc/scuttled/web.conf.j2 <<'END'\n{examples_of(page)[1]['web.conf.j2']}END")
     guest.run("scuttled set svc/web/a 10.0.0.1:80")
     guest.run(fenced(page, "# nginx.sh"))
@@ -208,7 +208,7 @@ def follow_the_state(guest):
 
 
 def uninstall(guest):
-    guest.run(fenced(DOCS / "backup.md", "scuttled install --remove"))
+    guest.run(fenced(DOCS / "reference/backup.md", "scuttled install --remove"))
     assert guest.run("find /etc/systemd /usr/local -name 'scuttled*' ! -name '*.service.d'") == ""
     assert guest.run("systemctl list-units --no-legend --type service,socket 'scuttled*'") == ""
     assert guest.run("ss -Hltun 'sport = 7960 or sport = 7953'") == ""
@@ -247,7 +247,7 @@ def test_the_service_from_installation_to_removal(guest):
     guest.run(as_ada("scuttled install --user --remove"))
     assert guest.run("ss -Hltn 'sport = 7970'") == ""
 
-    guest.run(fenced(DOCS / "operations.md", "# move.sh"))
+    guest.run(fenced(DOCS / "reference/operations.md", "# move.sh"))
     assert node_id(guest) == node
     assert_replicates(guest, "moved")
     guest.run("scuttled leave")
@@ -265,7 +265,7 @@ def test_the_service_from_installation_to_removal(guest):
     )
     install_and_join(guest, guest.earlier_start)
     node = node_id(guest)
-    pip, *others = typed(DOCS / "backup.md", "Upgrades")
+    pip, *others = typed(DOCS / "reference/backup.md", "Upgrades")
     # These options are those for another build of the same version, which the checkout may be.
     assert_restart_keeps_sockets(guest, "\n".join([f"{pip} --force-reinstall --no-deps", *others]))
     assert node_id(guest) == node

@@ -184,7 +184,9 @@ def test_the_compose_file_forms_a_cluster_that_survives_down_and_up(host):
 
 def create_secret(folder):
     """Run the script of the manual. Returns the name of its Secret, and its files."""
-    script = 'kubectl() { echo "$@"; }\n' + fenced(DOCS / "operations.md", "# kubernetes.sh")
+    script = 'kubectl() { echo "$@"; }\n' + fenced(
+        DOCS / "reference/operations.md", "# kubernetes.sh"
+    )
     how = {"cwd": folder, "env": clean_environ(folder), "timeout": CALL_S, "text": True}
     printed = subprocess.check_output(["bash", "-ec", script], **how)
     (name,) = re.findall(r"create secret generic (\S+)", printed)

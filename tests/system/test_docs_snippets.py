@@ -35,7 +35,7 @@ def snippets():
     prints, if the page says so.
     """
     found = {}
-    for page in [*sorted(DOCS.glob("*.md")), README]:
+    for page in [*sorted(DOCS.rglob("*.md")), README]:
         text = page.read_text("utf-8")
         blocks = re.finditer(r"```python\n((?s:.*?))```\n(?:\nprints\n\n((?:    .*\n)+))?", text)
         for number, block in enumerate(blocks):
@@ -50,14 +50,14 @@ SNIPPETS = snippets()
 
 def test_every_snippet_is_run_by_a_test_and_none_is_hidden():
     assert {name for name, (_, printed) in SNIPPETS.items() if not printed} == OTHERS
-    for page in DOCS.glob("*.md"):
+    for page in DOCS.rglob("*.md"):
         text = re.sub(r"```python\n.*?```", "", page.read_text("utf-8"), flags=re.DOTALL)
         assert not re.search(r"(?m)^ *(import|from) \w+( import .*)?$", text), page.name
 
 
 def test_the_page_shows_the_output_of_its_simulated_run():
     """Byte for byte: so each change of what nodes send each other changes the page."""
-    page = (DOCS / "simulation.md").read_text("utf-8")
+    page = (DOCS / "internals/simulation.md").read_text("utf-8")
     block = re.search(r"(?m)^    \$ (scuttled simulate .*)\n((?:    .*\n)+)", page)
     assert block is not None
     header, *shown = re.sub("(?m)^    ", "", block[2]).splitlines()
@@ -72,7 +72,7 @@ def test_the_example_imports_the_packages_of_this_machine(shared):
     """And are found as the page says."""
     if shutil.which("dpkg-query") is None:
         pytest.skip("dpkg-query is missing")
-    found, _ = examples_of(DOCS / "backup.md")
+    found, _ = examples_of(DOCS / "reference/backup.md")
     [command] = [each.command for each in found if each.command.startswith("dpkg-query ")]
     subprocess.run(["bash", "-ec", command], env=shared.env, check=True, capture_output=True)
     (package,) = shared.json("-m", "packages", "ls", "-l", "*/dpkg")
@@ -95,7 +95,7 @@ for (const other of [{}, { verb: "stop" }, { unit: "ssh.service" }, { user: "ada
 
 def test_the_polkit_rule_allows_one_user_one_action():
     require("node")
-    script = POLKIT % fenced(DOCS / "render.md", "polkit.addRule")
+    script = POLKIT % fenced(DOCS / "reference/render.md", "polkit.addRule")
     assert run_program("node", "-e", script) == (0, "yes\n" + "undefined\n" * 4, "")
 
 
@@ -103,7 +103,7 @@ def test_the_polkit_rule_allows_one_user_one_action():
 @pytest.mark.parametrize("experiment", ["fig2", "flow"])
 def test_the_tables_of_the_paper_page_are_those_of_its_runs(tmp_path, experiment):
     """A cell of a table is `400: 359`, the paper's value and ours, or ours alone."""
-    page = (DOCS / "paper.md").read_text("utf-8")
+    page = (DOCS / "internals/paper.md").read_text("utf-8")
     typed = re.search(rf"(?m)^    \$ (scuttled simulate --paper {experiment} .*)$", page)
     assert typed is not None
     command = [sys.executable, "-m", *shlex.split(typed[1])]

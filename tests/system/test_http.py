@@ -229,7 +229,7 @@ def test_an_address_for_metrics_needs_no_secret_and_shows_no_keys(fleet, tmp_pat
 def test_curl_prints_what_the_page_shows(address, tmp_path):
     require("curl")
     (tmp_path / "cert.pem").write_text("a certificate\n")
-    found, _ = examples_of(DOCS / "http.md")
+    found, _ = examples_of(DOCS / "reference/http.md")
     for example in found[1:]:  # the first one starts the daemon
         command = shlex.split(example.command.replace("127.0.0.1:7961", address), comments=True)
         _, out, err = run_program(*command, cwd=tmp_path)

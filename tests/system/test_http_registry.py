@@ -175,7 +175,7 @@ def test_an_event_without_a_body_has_the_payload_null(site):
 @contextmanager
 def example(site, folder, title, command):
     """Run an example of the manual, until it has registered and emitted."""
-    (folder / title.split()[1]).write_text(fenced(DOCS / "http.md", title))
+    (folder / title.split()[1]).write_text(fenced(DOCS / "reference/http.md", title))
     shell = [*site.a.prefix, "env", "no_proxy=*", f"GOCACHE={folder}/cache", "sh", "-ec"]
     *build, run = command
     subprocess.run([*shell, ";".join(build)], cwd=folder, check=True)

@@ -16,6 +16,7 @@ from support.programs import require, run_program
 from scuttled.cli.cli import COMMANDS, Verb
 from scuttled.cli.commands.install.manual_pages import commands_page
 from scuttled.cli.declaration import Command, option
+from scuttled.cli.manual import topic_of
 from scuttled.config.file import template
 from scuttled.config.settings import SETTINGS
 
@@ -67,7 +68,7 @@ def test_a_wheel_brings_all_files_and_pages_of_the_checkout(installed, tmp_path)
     assert _files(prefix) == _files(installed)
     assert len(_files(prefix)) >= 13
 
-    pages = {path.stem for path in (ROOT / "scuttled" / "docs").glob("*.md")}
+    pages = {topic_of(path.name) for path in (ROOT / "scuttled" / "docs").rglob("*.md")}
     found = run_scuttled("help", env=environ).stdout.decode().splitlines()
     topics = {line.split("\t")[1] for line in found if line.startswith("topic\t")}
     assert topics == {*pages, "readme"}
@@ -95,7 +96,7 @@ def test_systemd_has_no_complaints_about_the_units(installed, tmp_path):
 def test_systemd_has_no_complaints_about_the_drop_in_of_the_manual(installed, tmp_path):
     daemon = (installed / "lib/systemd/system/scuttled.service").read_text()
     unit = tmp_path / "daemon.service"
-    unit.write_text(daemon + fenced(DOCS / "render.md", "[Service]"))
+    unit.write_text(daemon + fenced(DOCS / "reference/render.md", "[Service]"))
     assert _run("systemd-analyze", "verify", "--man=no", unit) == ("", "")
 
 

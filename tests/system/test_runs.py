@@ -108,7 +108,7 @@ def test_a_rollout_behind_haproxy_loses_no_request_and_stops_at_a_broken_release
         web.install("key.pub", (ci.home / "key.pub").read_text())
         web.begin("exec " + example("scuttled on deploy").command)
     wait_for_listeners(ci.daemon, 3)
-    ci.install("haproxy.cfg", dedent(passage(DOCS / "services.md", "resolvers scuttled")))
+    ci.install("haproxy.cfg", dedent(passage(DOCS / "reference/services.md", "resolvers scuttled")))
     ci.begin("exec haproxy -db -n 1000 -f haproxy.cfg")
     recipe = example("scuttled run deploy")
     serving = {web.name: f"{web.name} v41" for web in webs}

@@ -20,12 +20,12 @@ from support.programs import require
 from support.services import states
 from support.waiting import PATIENCE_S, until
 
-# The recipes of docs/services.md.
+# The recipes of docs/reference/services.md.
 
 
 def recipe(name):
     """Return the indented block below a heading of the manual."""
-    section = (DOCS / "services.md").read_text("utf-8").partition(f"\n### {name}\n\n")[2]
+    section = (DOCS / "reference/services.md").read_text("utf-8").partition(f"\n### {name}\n\n")[2]
     return dedent(section.partition("\n\n")[0]) + "\n"
 
 

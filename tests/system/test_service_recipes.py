@@ -1,4 +1,4 @@
-"""The recipes of docs/services.md, as they are written there, with the real programs.
+"""The recipes of docs/reference/services.md, as they are written there, with the real programs.
 
 Two machines are network namespaces without a way out. The programs run on `a`.
 test_service_discovery.py has nginx and haproxy under steady requests.
@@ -23,7 +23,7 @@ from support.programs import require
 from support.services import Owner, states
 from support.waiting import until
 
-PAGE = DOCS / "services.md"
+PAGE = DOCS / "reference/services.md"
 WEB = "web.scuttled.internal"
 A, B = "10.77.0.1", "10.77.0.2"
 IN_A_ROW = 12  # the proxies take their servers in turns

@@ -1,4 +1,4 @@
-"""The scripts of docs/unattended.md, on machines that are network namespaces.
+"""The scripts of docs/reference/unattended.md, on machines that are network namespaces.
 
 A machine has its /etc in a folder of the test. The test does what systemd would: it starts the
 daemon, with the credentials that the drop-ins name.
@@ -28,7 +28,7 @@ def run_script(text, folder, env, name=""):
 
 
 def script(name):
-    return fenced(DOCS / "unattended.md", f"# {name}")
+    return fenced(DOCS / "reference/unattended.md", f"# {name}")
 
 
 class Server:

@@ -37,7 +37,9 @@ def test_a_clock_that_was_ahead_is_corrected_with_a_message_as_in_the_manual(fle
     a.cli("join", b.address)
     b.wait("--key", "now=v")
     (line,) = [line for line in a.log().splitlines() if "the clock was ahead" in line]
-    assert shows(passage(DOCS / "troubleshooting.md", "warning the clock was ahead"), line)
+    assert shows(
+        passage(DOCS / "reference/troubleshooting.md", "warning the clock was ahead"), line
+    )
 
 
 def test_a_key_stays_expired_if_the_clock_is_set_back_at_a_start(fleet, daemon, monkeypatch):

@@ -62,7 +62,7 @@ def test_documented_names_can_be_imported():
 
 
 class Best(Slots):
-    """docs/data-types.md: "subclasses `scuttled.core.slots.Slots`"."""
+    """docs/reference/data-types.md: "subclasses `scuttled.core.slots.Slots`"."""
 
     data_type = "earlier"
 
@@ -91,7 +91,7 @@ def test_requests_and_streams_without_the_plain_verbs(daemon):
 
 
 class Longest(Scuttlebutt):
-    """docs/library.md: a data type of the program."""
+    """docs/reference/library.md: a data type of the program."""
 
     data_type = "longest"
     best: Update | None = None

@@ -243,7 +243,7 @@ BEFORE = {
 @pytest.mark.parametrize("name", ["README", *PAGES])
 def test_the_examples_of_a_page_print_what_it_shows(fleet, tmp_path, monkeypatch, name):
     monkeypatch.chdir(tmp_path)
-    page = README if name == "README" else DOCS / f"{name}.md"
+    page = README if name == "README" else next(DOCS.rglob(f"{name}.md"))
     found, files = examples_of(page)
     for file, text in files.items():
         (tmp_path / file).write_text(text)

@@ -29,7 +29,7 @@ def test_writers_of_a_log_slow_down_to_what_the_slowest_link_carries(fleet):
             return count
 
         # The manual shows what `status` says.
-        words = passage(DOCS / "troubleshooting.md", "flow ").replace("db1", "b")
+        words = passage(DOCS / "reference/troubleshooting.md", "flow ").replace("db1", "b")
         while not shows(f"…{words}…", a.on_terminal("status")[1]):
             write_for(1)
         assert "the link to c is behind" in _why(b)

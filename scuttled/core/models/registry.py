@@ -6,7 +6,7 @@ To add one, write a module NAME.py here with a class `Name`, and add it to:
     simulation/workload.py    OPERATIONS: a sample write, which most tests of data types use.
                               Simulated clusters use only DRAWN_TYPES
     scuttled/__init__.py      the imports and `_MODULES`, for programs
-    docs/data-types.md        the table and a section; `Name` to the list in docs/library.md
+    data-types.md             the table and a section; `Name` to the list in library.md
 
 Export and import need no change: they copy its updates. For a state that people can read, see
 cli/commands/backup/import_models.py and cli/commands/backup/model_changes.py.

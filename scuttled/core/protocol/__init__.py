@@ -2,5 +2,5 @@
 
 Read the modules in this order: `messages`, `codec`, `sender`, `receiver`, `session` (one model on
 one link), `exchange` (all models on one link), `link`. `host` is the interface through which a link
-uses its node. docs/protocol.md explains the conversation.
+uses its node. docs/internals/protocol.md explains the conversation.
 """

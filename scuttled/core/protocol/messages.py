@@ -1,4 +1,4 @@
-"""Messages between two nodes. docs/protocol.md explains the conversation.
+"""Messages between two nodes. docs/internals/protocol.md explains the conversation.
 
     dialler                                   listener
        HELLO ------------------------------->

@@ -9,7 +9,7 @@ that the peer lacks. Catching up, sending new updates and restarting all use thi
 
 *Order.* When a frame cannot hold everything that is missing, half of it goes to the updates that
 have waited longest (from the cursor on) and half to the newest ones (back from the end). `_skips`
-remembers the stretch that was sent early. docs/paper.md compares this order with those of the
+remembers the stretch that was sent early. paper.md compares this order with those of the
 paper.
 
 *No echo.* Updates that came from this peer are a stretch to skip, too. A forgotten skip only costs

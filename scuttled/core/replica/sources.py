@@ -22,7 +22,9 @@ GUEST_SOURCES_MAX = 18_000  # for programs of the library, which may have a new 
 BRIDGED_SOURCES_MAX = 15_000  # for bridged clients: npm picks a new id at each page load
 SOURCES_MANY = SOURCES_MAX // 2  # from here on `crowding` reports the model
 
-GUEST_HINT = "keep one author across restarts, which counts as one source: docs/library.md"
+GUEST_HINT = (
+    "keep one author across restarts, which counts as one source: docs/reference/library.md"
+)
 
 
 def check_sources(count: int, model: str) -> None:

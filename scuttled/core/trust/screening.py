@@ -11,7 +11,7 @@ to peers that an answer expels are resumed last. By then the expulsion is merged
 them. Answers only decide this order, so they need no verification here.
 
 The time limit keeps the node available while the others are down. It is also the window that
-remains: see docs/security.md.
+remains: see docs/reference/security.md.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -1,4 +1,4 @@
-"""The daemon's side of the control protocol (docs/control.md): requests, answers and streams.
+"""The daemon's side of the control protocol (control.md): requests, answers and streams.
 
 `server` reads requests and writes answers (trio). The rest is pure: `operation` says what an
 operation is, each `*_operations` module has some, and `requests` has the table of all. `watch`

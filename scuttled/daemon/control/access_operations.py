@@ -121,7 +121,7 @@ def expel(
 ) -> Work:
     """Remove a node's key from the cluster. `node` is its name, or a prefix of its id or key.
 
-    The answer lists what the user may have to do next: see docs/control.md.
+    The answer lists what the user may have to do next: see docs/reference/control.md.
     """
     this_node, _, now = context
     trust = _trust_of(this_node, "expelling a node")

@@ -4,14 +4,14 @@
     def poke(context: Context, *, key: str, times: int = 1) -> Answer:
         ...
 
-That is all. The keyword-only parameters are the fields of the request, as docs/control.md has them.
+That is all. The keyword-only parameters are the fields of the request, as control.md has them.
 Their annotations say which values are allowed (see `CHECKS`), and a field with a default is
 optional. All fields are checked before the function is called, so an invalid request changes
 nothing. `requests` gathers these functions into its table, from which requests are carried out
 and flow control knows what to delay.
 
 An operation that may read every key returns a stream, as `list` and `tally` do, and
-not one answer. Tests check that a write is declared as one, and that docs/control.md has all
+not one answer. Tests check that a write is declared as one, and that control.md has all
 fields.
 """
 

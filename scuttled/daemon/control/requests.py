@@ -1,4 +1,4 @@
-"""Requests of the control protocol (docs/control.md), and the table of all operations. Pure."""
+"""Requests of the control protocol (control.md), and the table of all operations. Pure."""
 
 from collections import deque
 from collections.abc import Sequence

@@ -10,7 +10,7 @@ at once and again at each start, since they are stored. npm keeps everything in 
 inherit from Object.prototype, and reports everything through EventEmitters, which throw at an
 `error` event without a listener. Each rule was observed with the real packages (node 20): the whole
 table of names and values was tried on every type, alone and as a part of a scuttlebucket. See
-docs/npm.md, "Unshared updates".
+docs/reference/npm.md, "Unshared updates".
 """
 
 import json

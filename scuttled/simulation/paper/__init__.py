@@ -4,5 +4,5 @@
 numpy. `spread` spreads one write from each of a thousand real replicas.
 
 numpy and matplotlib come with the extra `plot`, and are only imported when they are needed.
-                                                          [van Renesse et al. 2008; docs/paper.md]
+                                                          [van Renesse et al. 2008; paper.md]
 """

@@ -1,4 +1,4 @@
-"""Connections that end on either side, and the program in docs/npm.md, which dials again."""
+"""Connections that end on either side, and the program in npm.md, which dials again."""
 
 import re
 import socket
@@ -11,7 +11,7 @@ from support.waiting import until
 
 import scuttled
 
-DOCS = Path(scuttled.__file__).parent / "docs" / "npm.md"
+DOCS = Path(scuttled.__file__).parent / "docs" / "reference/npm.md"
 CONTROLLED = """
 function say (o) { process.stdout.write(JSON.stringify(o) + '\\n') }
 require('readline').createInterface({ input: process.stdin }).on('line', function (line) {

@@ -8,17 +8,18 @@ import pytest
 from support.examples import DOCS, examples, examples_of
 from support.hints import parse
 
+from scuttled.cli import manual
 from scuttled.cli.cli import COMMANDS
-from scuttled.cli.commands import help
-from scuttled.cli.commands.help import COLUMNS, README, render_page, topics
+from scuttled.cli.commands.help import COLUMNS, render_page
+from scuttled.cli.manual import README, read_pages, topic_of
 from scuttled.errors import StorageError
 
 
 def test_every_page_is_a_topic_and_links_are_shown_as_commands():
-    known = topics()
-    assert known.keys() == {README, *(page.stem for page in DOCS.glob("*.md"))}
+    known = read_pages()
+    assert known.keys() == {README, *(topic_of(page.name) for page in DOCS.rglob("*.md"))}
     for page in known.values():
-        shown = render_page(page, known)
+        shown = render_page(page.text, known)
         assert re.match(r"# \w", shown)
         assert not re.search(r"\]\((scuttled/docs/|docs/|\./)?[\w-]+\.md(?<!CHANGELOG\.md)", shown)
         assert known.keys() >= set(re.findall(r"\(scuttled help ([\w-]+)\)", shown))
@@ -31,10 +32,11 @@ def test_links_to_other_places_are_kept():
 
 
 def test_a_page_that_cannot_be_read_is_named(tmp_path, monkeypatch):
-    monkeypatch.setattr(help, "_DOCS", tmp_path)
-    (tmp_path / "gone.md").symlink_to(tmp_path / "nowhere.md")
+    monkeypatch.setattr(manual, "_DOCS", tmp_path)
+    (tmp_path / "guide").mkdir()
+    (tmp_path / "guide/gone.md").symlink_to(tmp_path / "nowhere.md")
     with pytest.raises(StorageError, match=r"gone\.md: No such file"):
-        topics()
+        read_pages()
 
 
 PAGE = r"""# A page
@@ -72,9 +74,9 @@ def test_prose_and_tables_fit_a_terminal_and_examples_are_kept():
 
 
 def test_prose_and_tables_of_all_pages_fit_a_terminal():
-    known = topics()
+    known = read_pages()
     for name, page in known.items():
-        shown = re.sub(r"(?ms)^```.*?^```$|^    .*?$", "", render_page(page, known))
+        shown = re.sub(r"(?ms)^```.*?^```$|^    .*?$", "", render_page(page.text, known))
         for line in shown.splitlines():
             assert len(line) <= COLUMNS, (name, line)
 
@@ -124,21 +126,27 @@ QUESTIONS = [
 
 
 @pytest.mark.parametrize(("question", "heading"), QUESTIONS)
-def test_a_question_is_answered_by_the_section_about_it(scuttled, question, heading):
+def test_a_question_finds_its_section_among_the_first_three(scuttled, question, heading):
     shown = scuttled("help", *question.split()).out.decode()
-    assert shown.partition("\n")[0] == heading
-    assert "\nFrom: scuttled help " in shown
+    listed = re.findall(r"(?m)^(\S.*) \((?:guide|reference|internals)\)$", shown)[:3]
+    assert heading.lstrip("# ") in (listed or [shown.partition("\n")[0].lstrip("# ")])
 
 
-@pytest.mark.parametrize("question", ["sql"])
-def test_a_word_that_is_only_mentioned_gets_no_page(scuttled, question):
+def test_only_a_name_or_keyword_shows_a_section_at_once(scuttled):
+    assert scuttled("help", "firewall").out.startswith(b"#")
+    assert scuttled("help", "my", "firewall").out.startswith(b"Sections with these words")
+
+
+def test_each_section_is_shown_by_the_command_that_a_search_prints():
+    sections = [*manual.sections_of(read_pages())]
+    for section in sections:
+        assert " " not in section.name or manual.named(section.name, sections)[0] == section
+
+
+@pytest.mark.parametrize("question", ["xylophone", "how do I", '"(*^:', "xylophone: OR AND"])
+def test_a_question_without_a_known_word_fails(scuttled, question):
     done = scuttled("help", question)
     assert (done.code, done.out) == (2, b"")
-    assert f"no help on '{question}'; it is only mentioned in " in done.err
-
-
-def test_a_question_matches_whole_words_only():
-    assert help.search(["nat"], {"page": "# Native code\n"}) == []
 
 
 def test_keywords_and_anchors_are_not_shown():
@@ -148,7 +156,9 @@ def test_keywords_and_anchors_are_not_shown():
 
 def test_every_link_to_a_section_leads_to_one():
     root = DOCS.parents[1]
-    for page in [*root.glob("*.md"), *root.glob(".github/*.md"), *DOCS.glob("*.md")]:
+    for page in [*root.glob("*.md"), *root.glob(".github/*.md"), *DOCS.rglob("*.md")]:
+        for file in re.findall(r"\]\(([\w./-]+\.\w+)\)", page.read_text("utf-8")):
+            assert (page.parent / file).exists(), (page.name, file)
         for file, anchor in re.findall(r"\]\(([\w./-]*)#([^)]+)\)", page.read_text("utf-8")):
             text = (page.parent / (file or page.name)).read_text("utf-8")
             headings = re.findall(r"(?m)^#+ (.*)", text.lower())
@@ -158,7 +168,9 @@ def test_every_link_to_a_section_leads_to_one():
 
 def test_the_list_of_commands_is_grouped(scuttled):
     out = scuttled("--help").out.decode()
-    places = [out.index(f"\n{section}:\n") for section in ("Data", "Cluster", "Daemon", "Tools")]
+    places = [
+        out.index(f"\n{section}:\n") for section in ("Daily", "Data", "Cluster", "Daemon", "Tools")
+    ]
     assert places == sorted(places)
     for name in COMMANDS:
         assert f"\n  {name} " in out
@@ -175,7 +187,7 @@ def test_every_help_ends_in_examples_that_parse():
 
 def test_every_command_of_the_manual_parses():
     """Most are run, too: by tests/virtual/test_examples.py."""
-    for page in DOCS.glob("*.md"):
+    for page in DOCS.rglob("*.md"):
         for example in examples_of(page)[0]:
             for words in filter(None, commands_in(example.command)):
                 parse(words)

@@ -178,14 +178,14 @@ def test_imported_macros_read_current_keys_at_each_rendering(daemon, render, tem
 
 
 def test_all_functions_and_filters_are_documented():
-    page = (DOCS / "render.md").read_text("utf-8")
+    page = (DOCS / "reference/render.md").read_text("utf-8")
     missing = [name for name in StateTemplate.functions if f"| `{name}(" not in page]
     missing += [name for name in FILTERS if f"`{name}`" not in page]
-    assert not missing, f"docs/render.md says nothing of {missing}"
+    assert not missing, f"docs/reference/render.md says nothing of {missing}"
 
 
 def test_the_example_that_keeps_the_last_servers_fails_without_any(render, daemon):
-    source = fenced(DOCS / "render.md", "{% if not keys")
+    source = fenced(DOCS / "reference/render.md", "{% if not keys")
     assert not render(source).strip()
     daemon.node.ok("del", keys=["svc/web/1", "svc/web/2"])
     with pytest.raises(DataError, match="no server is left"):

@@ -18,7 +18,7 @@ from scuttled.core.replica.update import TIMESTAMP_MAX, NodeId, stamp
 from scuttled.errors import DataError, Refused, UsageError
 from scuttled.library.model_file import UncheckedFile
 
-DOCS = Path(scuttled.__file__).with_name("docs") / "library.md"
+DOCS = Path(scuttled.__file__).with_name("docs") / "reference/library.md"
 
 # What was saved before files had a check: {"price": 100, "name": "apple"}, and a deletion.
 OLD = bytes.fromhex(

@@ -56,7 +56,7 @@ async def both(one, two, **options):
 
 
 async def test_the_example_of_npm_scuttlebutt_works_with_its_names():
-    """docs/library.md lists what differs."""
+    """docs/reference/library.md lists what differs."""
     a, b = Model(), Model()
     seen = []
     a.set("key", "value")

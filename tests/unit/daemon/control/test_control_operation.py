@@ -11,7 +11,7 @@ from scuttled.daemon.control import requests
 from scuttled.daemon.control.operation import DAEMON, NOTHING, ControlOperation
 from scuttled.daemon.control.requests import OPERATIONS
 
-CONTROL_MD = Path(scuttled.__file__).parent / "docs" / "control.md"
+CONTROL_MD = Path(scuttled.__file__).parent / "docs" / "reference/control.md"
 MODULES = [found for found in vars(requests).values() if isinstance(found, ModuleType)]
 
 

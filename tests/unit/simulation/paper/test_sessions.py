@@ -5,7 +5,7 @@ send their CLOCK and one DELTA, with as many updates as the budget allows, and a
 
 Each key has its own source, and a session receives the list of those that its peer holds. This is
 the precise reconciliation of the paper, so the result can be compared with the orders that are
-counted. docs/paper.md says what happens with clocks alone, and why daemons do not need more.
+counted. paper.md says what happens with clocks alone, and why daemons do not need more.
 """
 
 from statistics import fmean
