@@ -9,7 +9,7 @@ from scuttled.util.units import format_names
 
 @command("forget", dashes=1)
 def forget(settings: Settings, node: str = argument("NODE", complete="members")) -> None:
-    """Remove NODE, which is gone, from the members.
+    """Remove a dead NODE from the members; it may return.
 
     NODE is a name, an id or the beginning of one. Deletions no longer wait for it. Fails with 1
     while it answers. If it comes back, it is a member again. If it has missed deletions that were
@@ -31,7 +31,7 @@ def expel(
     keep: bool = option("--keep-certificate", "Ban only its key; its certificate stays valid."),
     ban: bool = option("--ban-certificate", "Ban its certificate even if other machines use it."),
 ) -> None:
-    """Ban a node from the cluster for good.
+    """Ban an untrusted NODE, running or not, for good.
 
     NODE is a name, an id or the beginning of one. All nodes close their links to it as soon as they
     learn of this, and reject its updates. Updates that they accepted before are kept. Nodes that it

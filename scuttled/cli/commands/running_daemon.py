@@ -251,7 +251,7 @@ def reload(settings: Settings) -> None:
 
 @command("leave")
 def leave(settings: Settings) -> None:
-    """Notify all peers and stop the daemon. Its data stays on disk.
+    """Stop this daemon; it stays a member, with its data. Its peers are notified.
 
     Examples:
         scuttled leave
