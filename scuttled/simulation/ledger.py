@@ -16,11 +16,18 @@ afterwards. When all members are linked, `Ledger.judge` demands:
 * the counter has each safe addition once, and each listener got each safe event once;
 * no watch was reset only because another member restarted or joined.
 
-`Ledger.should_link` names the daemons that have to find each other without an operator, and
-`Ledger.judge_status` limits how long one may wait. `Ledger.judge_history` holds the history of a
-daemon against the writes. `Ledger.services` judges service discovery.
+A daemon that is cut off since its start confirms nothing. Once all are linked, each has caught up.
+After an incident, and always with `unattended`, the daemons that `Ledger.should_link` names have 10
+minutes to find each other. `Ledger.judge_status` limits how long one may wait until it is ready.
 
-EXCEPTIONS lists all that is allowed beyond this. The code cites them by name.
+`Ledger.judge_history` demands that each line of a daemon's history matches two writes and their
+times, with no write of that daemon in between. The history has to contain each value that the
+daemon wrote and no longer shows. Wrong clocks and restored disks reduce this to the values.
+`Ledger.services` judges service discovery.
+
+EXCEPTIONS lists all that is allowed beyond this. The code cites them by name. With `unchecked` or a
+program, a write that has outlived a deletion may show on only some members.
+tests/simulation/test_rules_of_a_join.py removes each rule of a join, to see that this is noticed.
 """
 
 from collections import Counter, defaultdict

@@ -2,6 +2,7 @@
 
 A run founds a cluster, and plays a few scenarios. Each may contain another one, on other machines.
 Whenever all members are linked again, they have PATIENCE_S to show a state that the ledger accepts.
+The operator runs `restamp` only after several clocks were wrong, and where `status` suggests it.
 """
 
 import copy

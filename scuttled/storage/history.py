@@ -5,6 +5,9 @@ are paired with their successors, which are among them or in that batch, and are
 storage/history_file. In this order a kill loses nothing: until the database has the batch, a start
 replays the journal and finds the same replacements.
 
+The history is not replicated: that would double each write, and the writer of a change has seen all
+that it replaced. `undo` plans in the client, and writes one bulk.
+
 Values with a TTL are not recorded, so leases cost nothing. Writers never wait for the history: if
 it can't be written, its rows are discarded, and `status` says so.
 """

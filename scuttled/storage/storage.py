@@ -11,6 +11,9 @@ changed since the last one, as of a single moment. Afterwards the journal up to 
 deleted. A start loads the database, and then what the journal adds to it. A write-ahead log or
 journal file that does not continue this very database is renamed, and never used or deleted.
 
+Small files, such as the record of invitations, are replaced by a thread, too. A release refuses a
+database whose schema is newer than its own.
+
 Nothing shows reliably whether a state is the latest one: it may be a copy, or a snapshot of the
 whole disk. So every start continues as a new, random life (I5). Only a new id has life 1.
 

@@ -11,6 +11,7 @@ as much as their sockets accept.
 
 The tasks themselves do the rest: a full socket, an fsync, and whatever a turn has no time for.
 They are woken as if there were no turns, and continue from where the turn stopped.
+A link's reader lets other tasks run after 2 ms, even within a large message.
 """
 
 from collections import deque

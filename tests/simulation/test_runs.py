@@ -1,6 +1,20 @@
 """Random lives of a fleet on which two operators use `scuttled run`: see simulation.md.
 
-Daemons, `run` and `on --orders` are the real ones. Only the ordered command is simulated.
+Daemons, `run` and `on --orders` are the real ones. Only the ordered command is simulated. A seed
+selects the faults: kills of daemons, listeners and `run`, partitions, forgotten machines, restored
+disks, imports, drops, `--memory`, wrong clocks, and a member that forges and replays orders.
+
+The checker knows what operators typed and saw, and which commands started. For each of its checks,
+a test breaks a rule:
+
+* A command starts only as typed, with the right key, at most once, and before its deadline. A
+  machine runs one at a time.
+* A run has at most `--batch` commands that have started and not succeeded.
+* No machine starts that was waiting when a failure was shown, or that the table shows as left out.
+* `ok` and exit code 0 are true. A machine that `--to` does not name may be missing from the table
+  if it was forgotten, or stopped without a disk. Without `--to`, so may one whose listener has
+  ended, if a drop, an import or `--memory` can have erased its key.
+* After the last fault, a run succeeds on all machines.
 """
 
 import json

@@ -19,7 +19,8 @@ a duplicate, so at most SKIPS_MAX are kept.
 one when the receiver lacks nothing that it covers. If the cursor has reached the end of the log,
 that is the sender's clock. While writers keep ahead of the disk, it is the clock on disk, once all
 on disk was sent, and so was the successor of each hole. If the link drops before the commit, the
-receiver keeps the entries but its clock does not cover them.
+receiver keeps the entries but its clock does not cover them. A key that is overwritten during every
+write to the disk holds up the commits of its model until there is a pause.
 
 *Acknowledgement.* HAVE names the last DELTA that is on disk at the peer, by its cursor. `progress`
 explains how this paces the sender.

@@ -11,6 +11,10 @@ inherit from Object.prototype, and reports everything through EventEmitters, whi
 `error` event without a listener. Each rule was observed with the real packages (node 20): the whole
 table of names and values was tried on every type, alone and as a part of a scuttlebucket. See
 docs/reference/npm.md, "Unshared updates".
+
+Times are exact in both directions, with one exception. If an npm peer brings an update of the
+cluster to a node that lacks it, the copy is stored 1/4096 ms earlier. The original then replaces
+it, with its TTL.
 """
 
 import json

@@ -5,7 +5,11 @@ send their CLOCK and one DELTA, with as many updates as the budget allows, and a
 
 Each key has its own source, and a session receives the list of those that its peer holds. This is
 the precise reconciliation of the paper, so the result can be compared with the orders that are
-counted. paper.md says what happens with clocks alone, and why daemons do not need more.
+counted. Sessions gain less over depth than the counted order: they read the arrival log instead
+of comparing keys, so a key that is written again waits again, however stale the peer's copy is.
+
+Daemons use clocks alone, which suits lasting links. Clocks advance only when nothing is missing. In
+short random meetings under overload that never happens, so each would repeat much of the last.
 """
 
 from statistics import fmean
