@@ -35,7 +35,7 @@ def test_warnings_are_printable_and_limited():
 
 
 def test_no_variable_of_the_manual_the_commands_or_the_tests_gets_a_warning():
-    files = [*ROOT.glob("scuttled/**/*.py"), *ROOT.glob("scuttled/docs/*.md")]
+    files = [*ROOT.glob("scuttled/**/*.py"), *ROOT.glob("scuttled/docs/**/*.md")]
     files += [ROOT / "README.md", ROOT / "tests" / "README.md", *ROOT.glob("tests/support/*.py")]
     text = "".join(file.read_text("utf-8") for file in files)
     names = {*re.findall(r"\bSCUTTLED_[A-Z_]+", text), *(setting.variable for setting in SETTINGS)}
