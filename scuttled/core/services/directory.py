@@ -47,7 +47,7 @@ from scuttled.core.services.presence import (
     Machine,
     Presence,
     Sign,
-    minority_since_ms,
+    doubtful_ms,
 )
 from scuttled.errors import ConfigError
 from scuttled.util.address import parse_address
@@ -87,8 +87,6 @@ class Directory:
         self._machines: dict[NodeId, Machine] = {}
         self._has_begun = False  # True once the rows from the disk were read
         self._in_touch_s = -inf  # when `maintain` last found this node in touch (monotonic)
-        self._has_majority = True
-        self._minority_s = -inf  # when this node last reached no majority (monotonic)
         # The end of the log of `_members`, and the state of that of `keys`, when they were read.
         self._members_end = -1
         self._serving: list[NodeId] = []  # the members that had instances then
@@ -166,7 +164,7 @@ class Directory:
                 passes = instance.state == State.PASSING
                 if why := _WHY_LOST.get(machine.presence):
                     is_last_resort = machine.presence is Presence.OUTDATED or (
-                        machine.presence is Presence.DOWN and not self._has_majority
+                        machine.presence is Presence.DOWN and machine.is_in_doubt
                     )
                     since_ms = machine.lost_ms if machine.presence in ABSENT else instance.since_ms
                     lost = instance._replace(state=State.LOST.value, since_ms=since_ms, why=why)
@@ -286,7 +284,7 @@ class Directory:
         return max(now.wall_ms - stopped_ms, 0) / 1000
 
     def _judge_losses(self, now: Instant) -> None:
-        """Decide whether this node has a majority, and which losses are not its own fault."""
+        """Decide which losses may be the fault of this node, and which are settled."""
         members = self._members
         absent = {n: m for n, m in self._machines.items() if m.presence in ABSENT}
         down = {n: m for n, m in absent.items() if m.presence is Presence.DOWN}
@@ -298,23 +296,20 @@ class Directory:
             up = {_identity(member) for n, member in known.items() if n not in absent}
             for node_id, machine in absent.items():
                 identity = _identity(known[node_id])
-                if machine.presence in (Presence.DOWN, Presence.STOPPED) and identity not in up:
-                    loss = Loss(machine.lost_ms, machine.presence is Presence.STOPPED)
+                if machine.presence is not Presence.FORGOTTEN and identity not in up:
+                    loss = Loss(machine.lost_ms, machine.presence is Presence.DOWN)
                     losses[identity] = max(loss, losses.get(identity, loss))
 
-        minority_ms = minority_since_ms(len(up), losses.values())
-        if minority_ms is not None:
-            self._minority_s = now.mono_s
-        has_majority = now.mono_s >= self._minority_s + HEALING_S
-        if has_majority != self._has_majority:
-            self._has_majority = has_majority
-            self._invalidate(*self._views)
-
-        majority_until_ms = now.wall_ms if has_majority else minority_ms or 0
+        doubtful = doubtful_ms(len(up), losses.values())
         for node_id, machine in down.items():
-            is_outlasted = machine.lost_ms + SETTLED_MS <= majority_until_ms
+            before = (machine.presence, machine.is_in_doubt)
+            if machine.lost_ms in doubtful:
+                machine.doubted_s = now.mono_s
+            machine.is_in_doubt = now.mono_s < machine.doubted_s + HEALING_S
+            is_outlasted = not machine.is_in_doubt and machine.lost_ms + SETTLED_MS <= now.wall_ms
             if is_outlasted or _identity(members.known[node_id]) in up:
                 machine.apply(Sign.SETTLED)
+            if (machine.presence, machine.is_in_doubt) != before:
                 self._invalidate(*(entry.name for entry in machine.entries))
 
     def _set_entries(self, node_id: NodeId, entries: list[Entry]) -> None:

@@ -5,10 +5,11 @@ that restarts is briefly absent, and a verdict and a row arrive in either order.
 last for a time before it changes the `Presence`. This is the only timer of a machine.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
+from math import inf
 from typing import NamedTuple
 
 from scuttled.core.services.entries import Entry
@@ -32,7 +33,7 @@ class Presence(StrEnum):
     UP = auto()  # they have the states in its row
     RESTARTING = auto()  # the same, although its daemon was stopped
     OUTDATED = auto()  # lost, and a last resort: this node refuses a later row (I9)
-    DOWN = auto()  # lost, and a last resort while this node reaches no majority
+    DOWN = auto()  # lost, and a last resort if this node lost the majority with it
     DEAD = auto()  # lost, by no fault of this node; it no longer counts against the majority
     STOPPED = auto()  # lost, on purpose
     FORGOTTEN = auto()  # not listed
@@ -95,6 +96,9 @@ class Machine:
     # While it is absent: since when, and its life at that time.
     lost_ms: int = 0
     life: int = 0
+    # While it is down: whether the fault may be here, and when the losses last said so (monotonic).
+    is_in_doubt: bool = False
+    doubted_s: float = -inf
     # True from an absence until its row has no restored state. Those may be of any age.
     was_away: bool = False
 
@@ -111,22 +115,27 @@ class Loss(NamedTuple):
     """The departure of a machine."""
 
     since_ms: int
-    is_stopped: bool
+    is_silent: bool  # False if it is known to be no fault of this node
 
 
-def minority_since_ms(up: int, losses: Iterable[Loss]) -> int | None:
-    """Return when this node lost the majority, or None if it has not. `up` machines are left.
+def doubtful_ms(up: int, losses: Iterable[Loss]) -> set[int]:
+    """Return the times of the losses with which this node lost a majority. `up` machines are left.
 
     That is when the machines that fell silent within SETTLED_MS were at least as many as those that
-    remained. Earlier losses were settled by then, and a stopped machine counts for neither side.
-    The verdicts alone give this result, so it is the same after a restart, and on a new machine.
+    remained. Losses that are SETTLED_MS earlier or later are judged apart, and a stopped machine
+    counts for neither side. The verdicts alone give this result, so it is the same after a restart,
+    and on a new machine.
     """
     in_order = sorted(losses)
-    silent_ms = []
-    for gone, (since_ms, is_stopped) in enumerate(in_order, 1):
-        if not is_stopped:
+    silent_ms, minority_ms = [], []
+    for gone, (since_ms, is_silent) in enumerate(in_order, 1):
+        if is_silent:
             silent_ms.append(since_ms)
         unsettled = len(silent_ms) - bisect_right(silent_ms, since_ms - SETTLED_MS)
         if unsettled >= up + len(in_order) - gone:
-            return since_ms
-    return None
+            minority_ms.append(since_ms)
+    return {
+        ms
+        for ms in silent_ms
+        if bisect_right(minority_ms, ms - SETTLED_MS) < bisect_left(minority_ms, ms + SETTLED_MS)
+    }

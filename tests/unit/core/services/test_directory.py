@@ -318,6 +318,38 @@ def test_machines_that_died_long_ago_do_not_cost_the_majority(fields):
     assert scene.answers == set()
 
 
+def test_a_majority_that_was_lost_long_ago_makes_no_later_loss_a_last_resort():
+    scene = Scene(3, idle=(2, 4, 5, 6))
+    scene.down(3, 4, 5, 6)
+    scene.wait(HOUR_S)
+    scene.row(7)
+    scene.down(7)
+    assert scene.answers == {3}
+    scene.wait(HOUR_S)
+    scene.restart()
+    assert scene.answers == {3}
+
+
+def test_a_minority_that_splits_again_has_both_losses_as_a_last_resort():
+    scene = Scene(3, 7, idle=(2, 4, 5, 6))
+    scene.down(3, 4, 5, 6)
+    scene.wait(HOUR_S)
+    scene.down(7)
+    scene.wait(5)
+    scene.down(2)
+    assert scene.answers == {3, 7}
+
+
+def test_only_the_latest_run_of_a_lost_machine_is_a_last_resort_after_a_restart():
+    scene = Scene(3, idle=())
+    scene.down(3)
+    scene.row(4, name="3")
+    scene.wait(10)
+    scene.down(4)
+    scene.restart()
+    assert [each.address for each in scene.instances if each.is_answer] == ["10.0.0.4"]
+
+
 def test_a_loss_stays_settled_when_the_majority_that_saw_it_is_forgotten():
     scene = Scene(3, idle=range(4, 9))
     scene.down(4, 5)
