@@ -4,6 +4,7 @@ import json
 import socket
 import ssl
 import subprocess
+import sys
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
@@ -24,7 +25,7 @@ class Site:
     def __init__(self, fleet, stack):
         self.keep = stack.enter_context
         self.a, self.b = self.keep(machines("a", "b"))
-        switch(self.a, self.b)
+        self.plug = switch(self.a, self.b)
         self.unix = f"{fleet.sockets}/http.sock"
         args = ["--http", "127.0.0.1:7961", "--http", f"unix:{self.unix}", "--http-write"]
         self.daemon = fleet.daemon("a", args=args, prefix=self.a.prefix)
@@ -75,17 +76,46 @@ def test_an_instance_is_checked_until_it_is_deleted_also_after_a_crash(site):
 
 
 @pytest.mark.parametrize("is_unix", [False, True])
-def test_a_held_instance_ends_with_its_latest_request(site, is_unix):
-    def hold():
-        answer = site.ask("PUT", f"{WEB}&hold&unchecked", unix_from=is_unix and site.a)
+def test_a_held_instance_has_the_settings_of_its_latest_request_until_all_end(site, is_unix):
+    def hold(tag):
+        answer = site.ask("PUT", f"{WEB}&hold&unchecked&tag={tag}", unix_from=is_unix and site.a)
         assert json.loads(answer.readline())["state"] == "passing"
         return answer
 
-    first, second = hold(), hold()
-    first.read()
-    site.becomes("passing")
-    second.close()
+    holds = {tag: hold(tag) for tag in "abc"}
+    for latest, ending in ("ca", "cc", "bb"):
+        until(lambda tag=latest: [each.tags for each in listed(site.daemon)] == [(tag,)], latest)
+        holds[ending].close()
     site.becomes()
+
+
+def test_a_delete_at_the_listed_address_ends_all_holds(site):
+    first, second = (site.ask("PUT", f"{WEB}&hold") for _ in range(2))
+    address = json.loads(first.readline())["address"]
+    assert site.ask("DELETE", f"{WEB}&address={site.b.address}").status == 404
+    assert site.ask("DELETE", f"{WEB}&address={address}").status == 200
+    first.read()
+    second.read()
+    site.becomes()
+
+
+def test_a_client_behind_a_proxy_has_to_name_its_address(site):
+    proxy = {"X-Forwarded-For": site.b.address}
+    for method in ("PUT", "DELETE"):
+        assert "address=IP" in json.load(site.ask(method, WEB, **proxy))["error"]["hint"]
+        assert site.ask(method, f"{WEB}&address={site.b.address}", **proxy).status == 200
+
+
+def test_a_file_of_a_later_format_is_refused_and_kept(site):
+    site.ask("PUT", WEB)
+    site.daemon.kill9()
+    path = Path(site.daemon.data, "services")
+    assert path.read_text() == f"format 1\n{WEB}\n"
+    path.write_text("format 2\n")
+    command = [*site.a.prefix, sys.executable, "-m", "scuttled", *site.daemon.args]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
+    assert "has format 2 (supported: 1)" in done.stderr
+    assert path.read_text() == "format 2\n"
 
 
 def test_invalid_requests_and_commands_register_nothing(site):
@@ -108,7 +138,7 @@ def test_an_instance_of_register_is_neither_replaced_nor_deleted(site):
 
 
 def test_a_damaged_line_is_skipped_and_a_failed_save_is_undone(site):
-    Path(site.daemon.data, "services").write_text(f"é\n{WEB}1&check=true\n{WEB}\n")
+    Path(site.daemon.data, "services").write_text(f"é\n{WEB}1&check=true\n{WEB}\n{WEB[:-2]}")
     Path(site.daemon.data, "services.new").mkdir()
     site.daemon.restart()
     assert site.ask("PUT", "/services/db?port=1").status == 503
@@ -132,7 +162,8 @@ def test_a_container_on_the_unix_socket_has_to_name_its_address(site):
     assert site.ask("PUT", f"{WEB}&address={site.b.address}", unix_from=site.b).status == 200
 
 
-def test_a_client_on_another_machine_is_listed_and_checked_at_its_address(site, tmp_path):
+@pytest.mark.parametrize("is_unplugged", [False, True])
+def test_a_remote_client_is_listed_at_its_address_until_it_has_gone(site, tmp_path, is_unplugged):
     site.daemon.cli("cert", "ca", cwd=tmp_path)
     site.daemon.cli("cert", "issue", "a", "--san", site.a.address, cwd=tmp_path)
     (tmp_path / "token").write_text(token := "t" * 16)
@@ -147,6 +178,10 @@ def test_a_client_on_another_machine_is_listed_and_checked_at_its_address(site, 
         with connection.getresponse() as answer:
             assert json.loads(answer.readline())["address"] == site.b.address
             site.becomes("passing")
+            if is_unplugged:
+                site.plug(site.b, False)
+                site.becomes("failing")
+                site.becomes()
     site.becomes()
 
 

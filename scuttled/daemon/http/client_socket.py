@@ -45,6 +45,15 @@ def client_host(stream: trio.SocketStream) -> str:
     return "" if ip.is_loopback else str(ip)
 
 
+def expect_acknowledgements(stream: trio.SocketStream, within_s: float) -> None:
+    """Have the kernel end a connection whose client does not acknowledge what is sent.
+
+    It sends no keep-alive while data is on its way, and would repeat the data for 15 minutes.
+    """
+    with suppress(OSError):  # not TCP, or already closed
+        stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(within_s * 1000))
+
+
 def has_stopped_sending(stream: trio.SocketStream) -> bool:
     """Return whether the client has closed its socket, or only its sending side.
 

@@ -1,9 +1,10 @@
 """PUT and DELETE /services/NAME: instances that programs register over HTTP.
 
 The daemon checks them as it checks a `[[service]]`, but never with a command. A *held* instance
-ends with its connection. The others last until they are deleted, and are saved in the state
-directory, since their programs would not notice a restart. Each line of that file is the target of
-a request, and is read in the same way.
+ends with the last connection that holds it, since each worker of a server may have one. The others
+last until they are deleted, and are saved in the state directory, since their programs would not
+notice a restart. After `format 1`, each line of that file is the target of a request, and is read
+in the same way.
 """
 
 import logging
@@ -19,7 +20,7 @@ from scuttled.api.services import INTERVAL_MS_MAX, LocalKey
 from scuttled.config.settings import ServiceRule
 from scuttled.core.node.node import Node
 from scuttled.core.services.entries import Entry
-from scuttled.daemon.http.client_socket import client_host
+from scuttled.daemon.http.client_socket import client_host, expect_acknowledgements
 from scuttled.daemon.http.messages import (
     Answer,
     Request,
@@ -29,7 +30,7 @@ from scuttled.daemon.http.messages import (
     switch,
     to_json,
 )
-from scuttled.errors import Refused, ScuttledError, UsageError
+from scuttled.errors import Refused, ScuttledError, StorageError, UsageError
 from scuttled.storage.flusher import SmallFiles
 from scuttled.system.environment import Environment
 from scuttled.system.whole_file import read_text
@@ -37,8 +38,12 @@ from scuttled.system.whole_file import read_text
 logger = logging.getLogger("scuttled.web.registry")
 
 FILE = "services"
+FORMAT = 1
 POLL_S = 1.0  # between two looks at the state of a held instance
 REPEAT_S = 15.0  # the state is repeated, since clients and proxies close an idle connection
+SILENT_S = 15.0  # a holder whose machine acknowledges no state for this long has gone
+
+_PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-real-ip", "via")
 
 # The parameters of PUT. There is none for a command.
 _DURATIONS = ("interval", "check_timeout")
@@ -65,6 +70,10 @@ class _Registered(NamedTuple):
     holder: object = None  # the connection with which it ends
     is_checked: bool = True
 
+    @property
+    def key(self) -> LocalKey:
+        return self.rule.service.key
+
 
 class Registry:
     """The instances of all HTTP clients. Any of them may replace or delete each one."""
@@ -78,30 +87,49 @@ class Registry:
         self._files = files
         self._runner = runner
         self._registered: dict[LocalKey, _Registered] = {}
+        # By connection, the oldest first. The last one for each instance is in `_registered`.
+        self._holds: dict[object, _Registered] = {}
         if files is None or node.author.is_reader:
             return
         path = files.directory.path / FILE
-        for number, line in enumerate((read_text(path) or "").splitlines(), 1):
+        *lines, rest = (read_text(path) or "").split("\n")
+        if rest:  # it could name another port or address
+            logger.warning("%s:%d is ignored: the line is incomplete", path, len(lines) + 1)
+        for number, line in enumerate(lines, 1):
+            if found := re.fullmatch("format ([0-9]{1,9})", line.strip()):
+                if int(found[1]) != FORMAT:
+                    raise StorageError(
+                        f"{path} has format {found[1]} (supported: {FORMAT})",
+                        hint="upgrade scuttled; or remove the file, and register again",
+                    )
+                continue
             try:
                 registered = _read(Request.of("PUT", line.strip().encode("ascii"), ()), None)
             except (ScuttledError, UnicodeError) as error:
                 logger.warning("%s:%d is ignored: %s", path, number, error)
             else:
-                self._set(registered.rule.service.key, registered)
+                self._set(registered.key, registered)
 
     async def answer(self, stream: trio.SocketStream, request: Request, client: Client) -> Answer:
         """Register or delete an instance. Call `release` when `stream` ends."""
         if request.method == "DELETE":
             request.query("port", "address")
-        if "address" not in dict(request.parameters) and (host := client_host(stream)):
-            request = request._replace(parameters=[*request.parameters, ("address", host)])
+        if not request.values("address"):
+            if request.headers.keys() & _PROXY_HEADERS:
+                message = "a proxy hides the address of the client"
+                raise UsageError(message, hint="add the parameter address=IP")
+            if host := client_host(stream):
+                request = request._replace(parameters=[*request.parameters, ("address", host)])
         new = _read(request, stream)
         service = new.rule.service
         if request.method == "DELETE":
-            if service.key not in self._registered:
+            # An instance without an address is also known by the one at which it is listed.
+            entries = self._node.registrations.entries
+            keys = [service.key, *(each.given_key for each in entries if each.key == service.key)]
+            if (key := next((each for each in keys if each in self._registered), None)) is None:
                 where = f"port {service.port} of {service.address or 'this machine'}"
                 raise Refused(f"{service.name} on {where} was not registered over HTTP")
-            await self._change(service.key, None)
+            await self._change(key, None)
             return json_answer({"removed": True})
 
         try:
@@ -111,21 +139,23 @@ class Registry:
         await self._change(service.key, new)
         if new.holder is None:
             return json_answer(_fields(entry))
+        expect_acknowledgements(stream, SILENT_S)
         headers = {"connection": "close", "x-accel-buffering": "no"}
         return Answer(self._states(new), "application/x-ndjson", headers=headers, is_held=True)
 
     def release(self, stream: trio.SocketStream) -> None:
-        """End the instance that a connection holds. A daemon that stops keeps it for a restart."""
-        for key, registered in list(self._registered.items()):
-            if registered.holder is stream and not self._node.members.is_stopping:
-                self._set(key, None)
+        """End the hold of a connection. A daemon that stops keeps the instance for a restart."""
+        held = self._holds.pop(stream, None)
+        if held and not self._node.members.is_stopping:
+            others = (each for each in reversed(self._holds.values()) if each.key == held.key)
+            self._set(held.key, next(others, None))
 
     async def _states(self, held: _Registered) -> AsyncGenerator[bytes]:
-        """Yield the states of a held instance, until another request replaces or deletes it."""
+        """Yield the states of a held instance, until it is deleted or saved."""
         service, registrations = held.rule.service, self._node.registrations
         key, sent, sent_s = service.key, None, 0.0
-        while self._registered.get(key) is held:
-            if not held.is_checked:
+        while held.holder in self._holds:
+            if not held.is_checked and self._registered[key] is held:
                 registrations.report(self._runner, service, self._now(), passed=True)
             entry = next((each for each in registrations.entries if each.given_key == key), None)
             if entry and (entry != sent or trio.current_time() >= sent_s + REPEAT_S):
@@ -147,6 +177,10 @@ class Registry:
         saving.result()
 
     def _set(self, key: LocalKey, registered: _Registered | None) -> None:
+        if registered and registered.holder:
+            self._holds[registered.holder] = registered
+        else:
+            self._holds = {by: each for by, each in self._holds.items() if each.key != key}
         if registered is None:
             self._registered.pop(key, None)
             self._node.registrations.remove(self._runner, self._now(), key)
@@ -155,7 +189,7 @@ class Registry:
         self._runner.configure(each.rule for each in self._registered.values() if each.is_checked)
 
     def _text(self) -> str:
-        return "".join(each.line for each in self._registered.values())
+        return f"format {FORMAT}\n" + "".join(each.line for each in self._registered.values())
 
 
 def _fields(entry: Entry) -> dict[str, str]:
