@@ -39,10 +39,8 @@ ROWS = {
         "core.replica.folds.FOLDED_MAX",
     ],
     "links that others have dialled": ["daemon.gossip.gossip.LINKS_MAX"],
-    "configured peers; the addresses that they lead to": [
-        "daemon.gossip.targets.TARGETS_MAX",
-        "daemon.gossip.targets.PEERS_MAX",
-    ],
+    "configured peers": ["daemon.gossip.targets.TARGETS_MAX"],
+    "addresses that their names resolve to": ["daemon.gossip.targets.PEERS_MAX"],
     "the setting `links`": ["config.settings.LINKS_MAX"],
     "clients, including those over HTTP": ["daemon.control.server.CALLERS_MAX"],
     "HTTP connections; those for metrics": [

@@ -10,6 +10,10 @@ that it replaced. `undo` plans in the client, and writes one bulk.
 
 Values with a TTL are not recorded, so leases cost nothing. Writers never wait for the history: if
 it can't be written, its rows are discarded, and `status` says so.
+
+It is skipped while the disk has less than 100 MB free, or a tenth of a small volume. A damaged file
+is renamed to `history.db.damaged`. Values stay up to 1 % longer than `history.keep`, and those that
+were recorded while the clock was ahead expire that much later.
 """
 
 import os

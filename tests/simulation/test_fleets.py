@@ -14,7 +14,7 @@ from scuttled.simulation.scenarios import named_scenarios
 from scuttled.simulation.trial import run_fleet
 
 PAGE = Path(__file__).parents[2] / "scuttled" / "docs" / "internals/simulation.md"
-README = Path(__file__).parents[2] / "README.md"
+GUARANTEES = PAGE.parents[1] / "reference/guarantees.md"
 
 
 def run(seed, names=""):
@@ -152,6 +152,6 @@ def test_a_run_finds_a_wrong_transition(monkeypatch, state, sign, wrong, names, 
 
 
 def test_the_manual_has_each_scenario_and_each_exception():
-    page, readme = (" ".join(path.read_text("utf-8").split()) for path in (PAGE, README))
+    page, promised = (" ".join(path.read_text("utf-8").split()) for path in (PAGE, GUARANTEES))
     assert [name for name in scenarios.SCENARIOS if f"`{name}`" not in page] == []
-    assert [text for text in EXCEPTIONS.values() if text not in readme] == []
+    assert [text for text in EXCEPTIONS.values() if text not in promised] == []

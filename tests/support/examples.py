@@ -10,6 +10,7 @@ import scuttled
 from scuttled.cli.cli import COMMANDS, cli
 
 DOCS = Path(scuttled.__file__).with_name("docs")
+GUIDE = sorted(DOCS.glob("guide/*.md"))
 
 
 def examples():
@@ -49,8 +50,8 @@ def examples_of(page):
     files = dict(re.findall(r"(?ms)^```\w*\n(?=\S+ ([\w.]+\.(?:j2|py))\b)(.*?)^```$", text))
     found, in_example = [], False
     for line in re.sub(r"(?ms)^```.*?^```$", "", text).splitlines():
-        if typed := re.match(r"    (\w*)([$#]) +(.*)", line):
-            found.append(Example(*typed.groups(), ""))
+        if prompt := re.match(r"    (\w*)([$#]) +(.*)", line):
+            found.append(Example(*prompt.groups(), ""))
             in_example = True
         elif line and not line.startswith("    "):
             in_example = False  # what is shown below prose belongs to no command
@@ -59,6 +60,18 @@ def examples_of(page):
         elif in_example:
             found[-1] = found[-1]._replace(shown=f"{found[-1].shown}{line[4:]}\n")
     return found, files
+
+
+def typed(page, heading):
+    """Return the commands for root in a section of a page, each as one line."""
+
+    class Section:
+        def read_text(self, encoding):
+            return re.split(r"\n#+ ", page.read_text(encoding).partition(f"# {heading}\n")[2])[0]
+
+    commands = [each.command for each in examples_of(Section())[0] if each.prompt == "#"]
+    assert commands, f"{page.name} has no commands below {heading!r}"
+    return commands
 
 
 def passage(page, beginning):
@@ -94,3 +107,8 @@ def _plain(text):
     text = re.sub(r"\d+([.,:]\d+)*", "0", text)
     text = re.sub(r"\b0 [kMG]?B\b", "0 B", text)
     return " ".join(text.split())
+
+
+def is_typed_by_hand(example):
+    """Return True if an example of the guide needs neither systemd, Docker nor the repository."""
+    return example.prompt == "$" and example.machine not in ("", "host1")

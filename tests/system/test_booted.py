@@ -12,12 +12,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.examples import DOCS, examples_of, fenced
+from support.examples import DOCS, examples_of, fenced, typed
 from support.guest import PATIENCE_S, Guest
 from support.programs import require
 from support.waiting import until
 
 ROOT = Path(__file__).parents[2]
+RUNNING = DOCS / "guide/6-running.md"
+UPGRADING = DOCS / "guide/8-backup-and-upgrade.md"
 EARLIER = "ba39e773"
 SOCKETS = "scuttled.socket scuttled-gossip.socket scuttled-dns.socket"
 CONFIG = "/etc/scuttled/scuttled.toml"
@@ -46,21 +48,9 @@ ExecStart=ip -n db1 link set eth0 up
 }
 
 
-def typed(page, heading):
-    """Return the commands for root in a section of a page, each as one line."""
-
-    class Section:
-        def read_text(self, encoding):
-            return re.split(r"\n#+ ", page.read_text(encoding).partition(f"# {heading}\n")[2])[0]
-
-    commands = [each.command for each in examples_of(Section())[0] if each.prompt == "#"]
-    assert commands, f"{page.name} has no commands below {heading!r}"
-    return commands
-
-
-def installation(readme):
-    """Return the README's commands that install the package, and those that start the service."""
-    commands = typed(readme, "Run it as a service")
+def installation(page):
+    """Return the page's commands that install the package, and those that start the service."""
+    commands = typed(page, "Run it as a service")
     first = next(at for at, line in enumerate(commands) if line.startswith("scuttled install"))
     return "\n".join(commands[:first]), "\n".join(
         commands[first : commands.index("scuttled invite")]
@@ -70,7 +60,8 @@ def installation(readme):
 def build_wheel(source, guest, extras):
     """Put the wheel of `source` into the guest's ~/dist, and its dependencies into its index."""
     pip = [sys.executable, "-m", "pip", "--quiet"]
-    subprocess.run([*pip, "wheel", "--no-deps", "-w", guest.root / "root/dist", source], check=True)
+    _, *build, dist = examples_of(RUNNING)[0][0].command.split()
+    subprocess.run([*pip, *build, guest.root / "root" / dist], cwd=source, check=True)
     [wheel] = (guest.root / "root/dist").glob("*.whl")
     python = (guest.root / "usr/bin/python3").readlink().name.removeprefix("python")
     platforms = [f"--platform=manylinux{libc}_x86_64" for libc in ("2014", "_2_28", "_2_34")]
@@ -100,7 +91,7 @@ def guest(request, tmp_path):
     guest.prepare(package.replace("[all]", extras))
     guest.prepare("mv /opt/scuttled /srv/earlier\nrm -r dist /usr/local/bin/scuttled")
     build_wheel(ROOT, guest, "[standard]")
-    guest.prepare(installation(ROOT / "README.md")[0])
+    guest.prepare(installation(RUNNING)[0])
     guest.prepare("useradd -m ada")
     with guest.booted():
         yield guest
@@ -145,7 +136,7 @@ def install_and_join(guest, start):
         """printf 'node.name = "db1"\\ngossip.listen = "0.0.0.0"\\n' > /etc/scuttled/db1.toml
         systemctl enable --now scuttled@db1"""
     )
-    invite, join = typed(ROOT / "README.md", "Run it as a service")[-2:]
+    invite, join = typed(RUNNING, "Run it as a service")[-2:]
     line = guest.run(f"{invite} 2>/dev/null")
     guest.run(re.sub(r"scuttled-\w+…", line, join).replace("scuttled ", f"{DB1} ", 1))
     guest.run(fenced(DOCS / "reference/services.md", "systemctl enable scuttled-dns"))
@@ -185,9 +176,10 @@ def break_the_installation(guest):
 def follow_the_state(guest):
     """As root, nginx can be served. A rule of the daemon names its sandbox."""
     page = DOCS / "reference/render.md"
-    guest.run(f"cat > /etc/scuttled/web.conf.j2 <<'END'\n{examples_of(page)[1]['web.conf.j2']}END")
+    template = examples_of(DOCS / "guide/4-config-files.md")[0][0].shown
+    guest.run(f"cat > /etc/scuttled/web.conf.j2 <<'END'\n{template}END")
     guest.run("scuttled set svc/web/a 10.0.0.1:80")
-    guest.run(fenced(page, "# nginx.sh"))
+    guest.run(fenced(RUNNING, "# nginx.sh"))
     guest.run(fenced(page, "# listener.sh"))
     comes(guest, "journalctl -u scuttled-root@web | grep 'web.conf written'")
     assert "server 10.0.0.1:80;" in guest.run("nginx -T")
@@ -208,7 +200,7 @@ def follow_the_state(guest):
 
 
 def uninstall(guest):
-    guest.run(fenced(DOCS / "reference/backup.md", "scuttled install --remove"))
+    guest.run("\n".join(typed(UPGRADING, "Uninstall")))
     assert guest.run("find /etc/systemd /usr/local -name 'scuttled*' ! -name '*.service.d'") == ""
     assert guest.run("systemctl list-units --no-legend --type service,socket 'scuttled*'") == ""
     assert guest.run("ss -Hltun 'sport = 7960 or sport = 7953'") == ""
@@ -222,7 +214,7 @@ def as_ada(script):
 
 @pytest.mark.long
 def test_the_service_from_installation_to_removal(guest):
-    install_and_join(guest, installation(ROOT / "README.md")[1])
+    install_and_join(guest, installation(RUNNING)[1])
     node = node_id(guest)
     assert_restart_keeps_sockets(guest, "systemctl restart scuttled")
     crash = """kill -9 $(systemctl show --value -p MainPID scuttled)
@@ -265,7 +257,7 @@ def test_the_service_from_installation_to_removal(guest):
     )
     install_and_join(guest, guest.earlier_start)
     node = node_id(guest)
-    pip, *others = typed(DOCS / "reference/backup.md", "Upgrades")
+    pip, *others = typed(UPGRADING, "Upgrade")
     # These options are those for another build of the same version, which the checkout may be.
     assert_restart_keeps_sockets(guest, "\n".join([f"{pip} --force-reinstall --no-deps", *others]))
     assert node_id(guest) == node

@@ -5,13 +5,12 @@ Those in the help that need a shell are in tests/system.
 
 import re
 import shlex
-import shutil
 import signal
 from pathlib import Path
 from unittest import mock
 
 import pytest
-from support.examples import DOCS, examples, examples_of, shows
+from support.examples import DOCS, GUIDE, examples, examples_of, is_typed_by_hand, shows, typed
 from support.volumes import fail_writes
 from support.waiting import until
 
@@ -52,8 +51,8 @@ def test_the_examples_of_every_help_work(fleet, tmp_path, monkeypatch):
 
 
 README = Path(__file__).parents[2] / "README.md"
-PAGES = ("backup", "commands", "data-types", "http", "library", "machines", "npm", "operations")
-PAGES += ("history", "paper", "render", "security", "troubleshooting")
+PAGES = ("6-running", "commands", "data-types", "http", "library", "machines", "npm", "operations")
+PAGES += ("history", "paper", "security", "troubleshooting")
 
 COLUMNS = 76  # of the terminal: on a page, what it shows is indented by 4
 
@@ -67,7 +66,7 @@ OTHER_PROGRAMS = re.compile(
 )
 # What runs a command of scuttled: a container, or a variable for the modules of a program.
 WRAPPER = re.compile(r"docker .*? (?=scuttled )|PYTHONPATH=\. ")
-ID_CHARS = 9  # that a narrow table shows of an id
+ID_CHARS = 8  # that a narrow table shows of an id
 ID = re.compile(rf"\b(?=[a-f]*\d)[0-9a-f]{{{ID_CHARS},}}")
 GOES_ON = re.compile(r"(watch|on)( .*)?|render (?!.*(--once|--dry-run| -( |$))).*|logs .*-f.*")
 
@@ -153,15 +152,6 @@ class Reader:
         return (tail.unread() + tail.said()).replace(str(self.home), "/etc")
 
 
-def _replace_disk(reader):
-    daemon = reader["db1"]
-    daemon.kill9()
-    shutil.rmtree(daemon.data)
-    daemon.args[daemon.args.index("--join") + 1] = reader.invitation()
-    daemon.start()
-    reader["web1"].wait("--peers", "1", "--synced")
-
-
 def _install_nginx(reader):
     """One that accepts every configuration."""
     (reader.home / "nginx" / "conf.d").mkdir(parents=True, exist_ok=True)
@@ -173,42 +163,23 @@ def _install_nginx(reader):
 
 
 def _change_flags(reader):
-    reader["web1"].set_many({"flags/x": "true", "flags/y": "on"})
-    reader.fleet.time.sleep(3601)
-    reader["db1"].cli("del", "flags/y", "--wait", "all")
-    reader["web1"].cli("set", "flags/x", "false")
+    for value in ("one", "two", "three"):
+        reader["web1"].cli("set", "flags/x", value)
 
 
 # What has happened before a command, by the page and the beginning of the command.
 BEFORE = {
     ("README", "scuttled render"): _install_nginx,
-    ("render", "scuttled render"): _install_nginx,
-    ("backup", "scuttled export"): lambda reader: (
-        reader["web1"].cli("set", "svc/web", "10.0.0.1:80"),
-        reader["web1"].cli("set", "svc/db", "10.0.0.2:5432"),
-        reader["web1"].cli("model", "create", "sessions"),
-        reader["web1"].cli("-m", "sessions", "set", "ada", "1", "--ttl", "1h"),
-    ),
-    ("backup", "scuttled import all"): lambda reader: [
-        reader["web1"].cli("-m", model, "del", "--prefix", "", "--yes")
-        for model in ("default", "sessions")
-    ],
-    ("history", "scuttled history flags/ "): _change_flags,
+    ("history", "scuttled history"): _change_flags,
     ("machines", "scuttled members"): lambda reader: (
         [reader[name] for name in ("web1", "db1", "db2")],
         reader.fleet.time.sleep(60),
         reader["db2"].kill9(),
         reader.fleet.time.sleep(97),
     ),
-    ("machines", "scuttled forget db1"): _replace_disk,
     ("machines", "scuttled status"): lambda reader: (
         reader["web1"].cli("del", "release"),
         reader.fleet.time.sleep(96),
-    ),
-    ("commands", "scuttled run"): lambda reader: (
-        reader["web1"],
-        reader.serve("web2", "--labels", "web").begin("on", "deploy", "--orders", "--", "true"),
-        reader.fleet.time.sleep(5),
     ),
     ("commands", "scuttled bench"): lambda reader: reader["db1"],
     ("library", "PYTHONPATH"): lambda reader: reader.monkeypatch.syspath_prepend(reader.home),
@@ -232,10 +203,8 @@ BEFORE = {
         reader["db1"].wait("--synced"),
         reader["db1"].damage(b"svc/web"),
     ),
-    ("machines", "scuttled set release"): lambda reader: (
-        reader["db2"].start().wait("--synced"),
-        reader["db2"].kill9(),
-    ),
+    ("machines", "scuttled invite"): lambda reader: reader["db2"].start().wait("--synced"),
+    ("machines", "scuttled set release"): lambda reader: reader["db2"].kill9(),
 }
 
 
@@ -259,6 +228,23 @@ def test_the_examples_of_a_page_print_what_it_shows(fleet, tmp_path, monkeypatch
         fleet.time.sleep(1)  # until the other machines have it
     if any(others):
         pytest.fail("\n".join(["other output than on the page:", *filter(None, others)]))
+
+
+@pytest.mark.parametrize("page", GUIDE, ids=lambda page: page.stem)
+def test_each_command_of_the_guide_is_typed_by_a_test(page):
+    """By system/test_guide.py, by system/test_booted.py, or above without its `docker`."""
+    text = page.read_text("utf-8")
+    booted = (Path(__file__).parents[1] / "system/test_booted.py").read_text("utf-8")
+    left = [each.command for each in examples_of(page)[0] if not is_typed_by_hand(each)]
+    for heading in re.findall(r'typed\(\w+, "(.*?)"\)', booted):
+        if f"# {heading}\n" in text:
+            left = [command for command in left if command not in typed(page, heading)]
+    if page.stem in PAGES:
+        left = [command for command in left if not WRAPPER.match(command)]
+    assert left in ([], [".venv/bin/pip wheel . --no-deps -w dist"])  # see its `build_wheel`
+    for block in re.findall(r"(?ms)^```\w*\n(.*?)^```$", text):
+        assert f', "{block.partition(":")[0]}")' in booted
+    assert re.findall(r"\n\n    (?!\w*[$#] ).*", text) == [], "a command without a prompt"
 
 
 def test_the_example_in_the_readme_of_the_tests_passes(fleet):

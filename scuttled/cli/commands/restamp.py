@@ -1,4 +1,12 @@
-"""`scuttled restamp`: give future-dated updates the present time."""
+"""`scuttled restamp`: give future-dated updates the present time.
+
+The daemon refuses before 2020, and if most peers reject its clock. Until a restamp, machines that
+were ahead together go on with each other and with new ones. They receive the writes of the rest,
+except in a model whose deletions they have collected.
+
+Afterwards, a node does not count the members that were ahead until they have restamped, too. It
+dials them every 30 to 60 s, until it is restarted. `status` lists the last 20 corrections.
+"""
 
 import time
 

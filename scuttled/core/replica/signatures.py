@@ -6,6 +6,9 @@
 The signature is part of the record, so a node can verify an update whichever peer sent it. A node's
 id is the hash of its public key, so no list of keys is needed. The signature algorithm is not part
 of this package: callers pass functions.    [npm signs [change, timestamp, source], not the model]
+
+On one core, signing makes a write take 24 µs instead of 3, and accepting an update 65 µs instead of
+0.3. So a full frame of 64 KiB takes 36 ms.
 """
 
 from collections import Counter

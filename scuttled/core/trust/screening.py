@@ -12,6 +12,9 @@ them. Answers only decide this order, so they need no verification here.
 
 The time limit keeps the node available while the others are down. It is also the window that
 remains: see docs/reference/security.md.
+
+A node does not wait for a member that it had found down more than `forget_after` ago. One that has
+caught up does not ask before it links with a new machine that has an invitation.
 """
 
 from collections.abc import Callable, Iterator, Mapping

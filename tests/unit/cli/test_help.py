@@ -82,46 +82,44 @@ def test_prose_and_tables_of_all_pages_fit_a_terminal():
 
 
 QUESTIONS = [
-    ("which port", "## Ports"),
-    ("which port must be open?", "## Ports"),
-    ("firewall", "## Ports"),
-    ("what after a disk was swapped", "## New disk or reinstalled machine"),
-    ("how to rotate a key", "## Key rotation"),
-    ("what does silent mean?", "## Members and their states"),
-    ("a machine that is gone for good", "## Removing a machine"),
-    ("restore a backup", "## Restore"),
-    ("upgrade", "## Upgrades"),
-    ("run as a service", "## Run it as a service"),
-    ("why is a value missing", "## Missing values"),
-    ("how to move a node", "## Moving or renaming a machine"),
-    ("behind a proxy", "### Proxies"),
-    ("too many keys", "## Too many keys"),
-    ("clock", "## Clocks"),
-    ("remove a machine", "## Removing a machine"),
-    ("Docker", "## Containers"),
-    ("who may write", "## Access control"),
-    ("how do I see who changed a key", "## Setting, deleting and expiring keys"),
-    ("how do I delete a key", "## Setting, deleting and expiring keys"),
-    ("how do I limit memory", "## Limits"),
-    ("backup a cluster", "## Backup"),
-    ("how do I stop the daemon", "## Stop the daemon"),
-    ("turn on encryption", "## Turning on encryption in a running cluster"),
-    ("nginx", "### nginx"),
-    ("daemon not reachable", "# Troubleshooting"),
-    ("web page", "# HTTP, metrics and the web page"),
-    ("health check", "# Services"),
-    ("liveness probe", "## Metrics"),
-    ("dns", "## DNS"),
-    ("register a service", "## Registering"),
-    ("undo a set", "## Undoing a mistake"),
-    ("rollback", "## Undoing a mistake"),
-    ("recover deleted keys", "## Undoing a mistake"),
-    ("revoke an invitation", "## Invitations"),
-    ("uninstall", "## Uninstalling"),
-    ("tui", "## Live view"),
-    ("leader election", "## The right tool"),
-    ("permissions", "### Permissions"),  # hints of errors name this question and the next
-    ("expel a machine", "## Expelling a machine"),
+    ("which port", "Ports"),
+    ("which port must be open?", "Ports"),
+    ("firewall", "Ports"),
+    ("what after a disk was swapped", "Replace a dead machine"),
+    ("how to rotate a key", "Key rotation"),
+    ("what does silent mean?", "Members and their states"),
+    ("a machine that is gone for good", "Remove a machine"),
+    ("restore a backup", "Restore a backup"),
+    ("upgrade", "Upgrade"),
+    ("run as a service", "Run it as a service"),
+    ("why is a value missing", "A value is missing or out of date"),
+    ("how to move a node", "Moving or renaming a machine"),
+    ("behind a proxy", "Proxies"),
+    ("too many keys", "Too many keys"),
+    ("clock", "Clocks"),
+    ("remove a machine", "Remove a machine"),
+    ("Docker", "Run it in Docker"),
+    ("who may write", "Access control"),
+    ("how do I see who changed a key", "See who changed a key"),
+    ("how do I delete a key", "Delete a key"),
+    ("how do I limit memory", "Limits"),
+    ("backup a cluster", "Make a backup"),
+    ("how do I stop the daemon", "Stop the daemon"),
+    ("turn on encryption", "Turning on encryption in a running cluster"),
+    ("nginx", "nginx"),
+    ("daemon not reachable", "The daemon is not reachable"),
+    ("web page", "HTTP, metrics and the web page"),
+    ("health check", "Health checks"),
+    ("liveness probe", "Metrics"),
+    ("dns", "DNS"),
+    ("register a service", "Service discovery"),
+    ("undo a set", "Undo a change or a deletion"),
+    ("rollback", "Undo a change or a deletion"),
+    ("recover deleted keys", "Undo a change or a deletion"),
+    ("revoke an invitation", "Invitations"),
+    ("uninstall", "Uninstall"),
+    ("tui", "See which machines are up"),
+    ("leader election", "The right tool"),
 ]
 
 
@@ -129,7 +127,7 @@ QUESTIONS = [
 def test_a_question_finds_its_section_among_the_first_three(scuttled, question, heading):
     shown = scuttled("help", *question.split()).out.decode()
     listed = re.findall(r"(?m)^(\S.*) \((?:guide|reference|internals)\)$", shown)[:3]
-    assert heading.lstrip("# ") in (listed or [shown.partition("\n")[0].lstrip("# ")])
+    assert heading in (listed or [shown.partition("\n")[0].lstrip("# ")])
 
 
 def test_only_a_name_or_keyword_shows_a_section_at_once(scuttled):
@@ -175,6 +173,30 @@ def test_the_list_of_commands_is_grouped(scuttled):
     for name in COMMANDS:
         assert f"\n  {name} " in out
     assert out.index("Examples:") > places[-1]
+
+
+def test_the_reference_lists_the_same_commands(scuttled):
+    groups = re.findall(r"(?m)^(\w+):\n((?:  .*\n)+)", scuttled("--help").out.decode())[1:-1]
+    rows = re.findall(r"(?m)^\| (\w+) \| (`.*`) \|$", read_pages()["commands"].text)
+    assert {group: re.findall(r"\w+", names) for group, names in rows} == {
+        group: re.findall(r"(?m)^  (\w+)", lines) for group, lines in groups
+    }
+
+
+@pytest.mark.parametrize(
+    ("words", "heading"),
+    [
+        ("containers", "Containers"),
+        ("expel a machine", "Expelling a machine"),
+        ("kubernetes", "Kubernetes"),
+        ("permissions", "Permissions"),
+        ("rotate a key", "Key rotation"),
+        ("signers", "Signed orders"),
+        ("state directory", "State directory"),
+    ],
+)
+def test_the_words_of_a_hint_show_their_section_at_once(scuttled, words, heading):
+    assert re.match(f"#+ {heading}\n", scuttled("help", *words.split()).out.decode())
 
 
 def test_every_help_ends_in_examples_that_parse():

@@ -2,6 +2,12 @@
 
 The first line identifies the export. The last has the number of keys and the SHA-256 of all lines
 before it. `import_json` shows examples.
+
+Exports of the same state differ only in those two lines. A replaced file keeps its owner and mode.
+`export` and `import` hold whole models in memory, and the daemon keeps answering meanwhile.
+
+A daemon of an earlier release can't send a model that is not a map if it exceeds 768 KiB (custom
+types: 2 MiB). `export` then names and skips the model, and exits with 1.
 """
 
 import time

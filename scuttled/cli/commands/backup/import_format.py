@@ -9,6 +9,8 @@
    the others that fit. If the file resembles a settings file, a note or the error says so.
 
 Every error is a DataError that names the line and shows it.
+
+gzip, byte order marks, CRLF and blank lines make no difference. `.conf` and `.txt` name no format.
 """
 
 import gzip

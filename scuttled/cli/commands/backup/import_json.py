@@ -11,6 +11,10 @@ Whether an export is valid is known only at its end: its checksum is in the last
 
 A large model that is not a map has several lines. They have "v":2, and all but the last have
 "continues":true. Their lists and rows are joined. Earlier releases reject such a line.
+
+Objects with a key may come in lines, in an array, or one after the other. Unknown fields are
+ignored. `--mode replace` rejects a partial export of etcd (`--limit`), and `--flatten` two values
+for one key.
 """
 
 import json

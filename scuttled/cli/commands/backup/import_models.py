@@ -13,6 +13,10 @@ daemon that has the type knows what they mean.
 
     {"v":1,"model":"best","type":"longest","updates":[["aGVsbG8=",7353964380160001,"0a1b.1"]],
      "clock":{"0a1b.1":7353964380160001}}
+
+A new or replaced model gets the options of the file. If the file or the daemon is from an earlier
+release, entries get the whole `--keep` again. `--dry-run` counts updates, which may be more than
+the elements that change.
 """
 
 from collections.abc import Iterator

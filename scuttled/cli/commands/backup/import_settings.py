@@ -3,6 +3,13 @@
 A library parses each, and `read_object` imports the result like a JSON object. A value that JSON
 lacks, or that programs read in different ways, is stored as text, with a note. The libraries are
 imported when they are needed; those for YAML and .properties are in the extra `formats`.
+
+* YAML is one mapping. `true`, `false`, `null`, an empty value and plain numbers are JSON.
+* In TOML, dates, `inf` and `nan` become text.
+* In INI, a section is an object of texts, and keys may precede the first. Case and `%` are kept. A
+  name ends at `=` or `:`, but `a:b=c` has the name `a:b`. Indented lines continue a value. A valid
+  .env file is read as one.
+* Properties are texts, as Java reads them.
 """
 
 import re

@@ -1,4 +1,18 @@
-"""Readers of the import formats that have only keys and texts: tables, `export --tsv` and .env."""
+"""Readers of the import formats that have only keys and texts: tables, `export --tsv` and .env.
+
+The header of a table is in its first 20 rows. If the table is typed as `port, 80`, spaces after
+delimiters are dropped; `--format` keeps them unless the header has them. These rows are skipped:
+
+* Comments, which begin with `# `, or with `#` if they have no delimiter. Such a key needs quotes.
+* Excel's line `sep=;`.
+* Titles above the header. Rows that may be keys are an error there.
+
+The lines of `export --tsv` have no header, and their quotes and invalid UTF-8 are data. A leading
+`=`, `+`, `-`, `@` or `"` is escaped, except in a number. Without `--tsv`, backslashes are escapes
+only if `export --tsv` could have written every line, byte for byte.
+
+In .env, an invalid line is an error. `env-sh` is chosen if `env` does not fit.
+"""
 
 import csv
 import re

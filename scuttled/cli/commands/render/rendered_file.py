@@ -13,6 +13,8 @@ A process that is killed between 3 and 5 leaves the second name behind. From tha
 that the new file was never accepted. It restores the old file and starts over.
 
 A stream, such as a pipe, can't be restored. It receives only texts that have passed the check.
+
+`--mode`, `--owner` and `--backup` do not apply to a stream.
 """
 
 import fcntl

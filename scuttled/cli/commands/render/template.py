@@ -10,6 +10,9 @@ never an empty place in a configuration file.
 
 jinja2 and the functions of templates run in a child process (`template_limits`). Only the parent
 reads files and talks to the daemon.
+
+In a template that does not call them, `services`, `service_names`, `members` and `machine` are
+undefined variables. Macros and included files can be nested about 200 deep.
 """
 
 import json

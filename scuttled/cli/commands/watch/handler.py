@@ -9,6 +9,10 @@ cursor file makes that safe. The follower locks it, and records each run in it b
 The command's own process writes the second line before it starts the program. So whenever the
 follower is killed, the next one finds the process, and waits for it. The file is removed at an exit
 with no run left to repeat.
+
+Processes that the command leaves in the background are not waited for. A failure is a problem in
+`status` until a run succeeds, the follower ends or the daemon restarts. The follower of a user who
+may only read reports it on standard error alone.
 """
 
 import fcntl
