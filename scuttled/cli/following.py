@@ -103,9 +103,10 @@ class DeferredSignals:
         """
         from threading import Timer
 
-        from scuttled.system.children import PIPE, STDOUT, Child  # slow to import
+        from scuttled.system.children import PIPE, STDOUT, Child, restore_locale  # slow to import
         from scuttled.util.units import format_duration
 
+        restore_locale()
         received_before = len(self._received)
         try:
             self._child = child = Child(

@@ -24,7 +24,7 @@ from scuttled.client.connection import BlockingConnection, connect, unreachable
 from scuttled.errors import ScuttledError, TimedOut, Unavailable, UsageError
 from scuttled.system.children import Guard
 from scuttled.system.machine import local_addresses, network_id
-from scuttled.system.service_checks import KILL_WAIT_S, Check, pause_s
+from scuttled.system.service_checks import KILL_WAIT_S, Check, CheckSchedule
 from scuttled.util.address import Address, is_loopback
 from scuttled.util.units import SECONDS_MAX
 
@@ -231,14 +231,20 @@ class Registration:
         """
         service = self._service
         answer = self._report(None)
-        connected_s = time.monotonic()
+        schedule = CheckSchedule(
+            service.interval_ms, service.successes, answer["address"], time.monotonic()
+        )
         is_due = True  # False after an interrupted sleep: the report then deals with the cause
         while True:
             began_s = time.monotonic()
             why = self._run_check(answer) if is_due and self._drained_s is None else None
             answer = self._report(why)
-            starting_for_s = began_s - connected_s if self.state == State.STARTING else None
-            due_s = began_s + pause_s(service.interval_ms / 1000, starting_for_s)
+            due_s = schedule.next_s(
+                began_s,
+                answer["address"],
+                is_starting=self.state == State.STARTING,
+                passed=why == "",
+            )
             is_due = self._sleep(due_s - time.monotonic())
 
     def _run_check(self, answer: Fields) -> str | None:

@@ -19,7 +19,7 @@ from scuttled.daemon.service_host import local_host
 from scuttled.errors import Refused
 from scuttled.system.children import Guard
 from scuttled.system.environment import Environment
-from scuttled.system.service_checks import pause_s
+from scuttled.system.service_checks import CheckSchedule
 from scuttled.util.address import Address
 
 logger = logging.getLogger(__name__)
@@ -80,7 +80,9 @@ class ServiceRunner:
         check = rule.health_check
         with scope:
             entry = await self._register(rule, scope)
-            registered_s = trio.current_time()
+            schedule = CheckSchedule(
+                service.interval_ms, service.successes, entry.address, trio.current_time()
+            )
             while True:
                 began_s = trio.current_time()
                 host = entry.address
@@ -94,10 +96,13 @@ class ServiceRunner:
                     return
                 now = environment.now()
                 entry = self._registrations.report(self, service, now, passed=not why, why=why)
-                starting_for_s = began_s - registered_s if entry.state is State.STARTING else None
-                await trio.sleep_until(
-                    began_s + pause_s(service.interval_ms / 1000, starting_for_s)
+                due_s = schedule.next_s(
+                    began_s,
+                    entry.address,
+                    is_starting=entry.state is State.STARTING,
+                    passed=not why,
                 )
+                await trio.sleep_until(due_s)
 
     async def _register(self, rule: ServiceRule, scope: trio.CancelScope) -> Entry:
         """Register a service, as soon as that is possible."""

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext, suppress
+from functools import cache
 from subprocess import DEVNULL as DEVNULL
 from subprocess import PIPE as PIPE
 from subprocess import STDOUT as STDOUT
@@ -23,6 +24,17 @@ STOP_SIGNALS = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5
 POLL_S = 0.02  # interval of checks whether it has ended
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36  # of prctl(2)
+
+
+class Process(NamedTuple):
+    """A member of a child's group."""
+
+    pid: int
+    parent: int
+    ignored: int  # a bit for each of the signals 1 to 31
+
+    def ignores(self, number: int) -> bool:
+        return bool(self.ignored >> (number - 1) & 1)
 
 
 class Child(Popen[bytes]):
@@ -59,6 +71,15 @@ class Child(Popen[bytes]):
         except ProcessLookupError:
             return False
         return True
+
+    def processes(self) -> Iterator[Process]:
+        """Yield the processes of its group that /proc shows."""
+        with suppress(OSError):
+            for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+                with suppress(OSError, IndexError):  # it has ended
+                    if os.getpgid(pid) == self.pid:
+                        fields = _stat(pid)
+                        yield Process(pid, int(fields[1]), int(fields[30]))
 
     def finish(self, value: bytes, within_s: float | None) -> int | None:
         """Write `value` to its standard input, and return its exit code, as a shell reports it.
@@ -128,7 +149,8 @@ class Guard:
         kill -s "$1" -- $groups; kill -s CONT -- $groups"""
 
     def __init__(self, number: int = signal.SIGKILL) -> None:
-        self._argv = ["/bin/sh", "-c", self._SCRIPT, "scuttled-guard", str(int(number))]
+        # It has to survive `pkill -9 -f scuttled`, so its arguments lack that word.
+        self._argv = ["/bin/sh", "-c", self._SCRIPT, "guard", str(int(number))]
         self._shell: Child | None = None  # None until it is needed
         self._targets: set[int] = set()
         self._lock = Lock()
@@ -174,6 +196,18 @@ class Guard:
             with shell:
                 if shell.poll() is None:
                     shell.kill()
+
+
+@cache
+def restore_locale() -> None:
+    """Undo what Python does to the environment in the C locale (PEP 538). Children inherit it."""
+    if os.environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
+        with suppress(OSError), open("/proc/self/environ", "rb") as file:
+            at_start = file.read().split(b"\0")
+            del os.environ["LC_CTYPE"]
+            for name, _, value in (variable.partition(b"=") for variable in at_start):
+                if name == b"LC_CTYPE":
+                    os.environb[name] = value
 
 
 def prctl(option: int, value: int) -> None:
@@ -231,11 +265,17 @@ def describe_self() -> str:
     return f"{os.getpid()} {_birth(os.getpid())}"
 
 
+def _stat(pid: int) -> list[bytes]:
+    """Return the fields of proc_pid_stat(5) from the third on. Raises OSError."""
+    with open(f"/proc/{pid}/stat", "rb") as stat:
+        return stat.read().rpartition(b")")[2].split()
+
+
 def _birth(pid: int) -> str:
     """Return the boot and the time at which a process began; "" if it has ended, or is hidden."""
     try:
-        with open(f"/proc/{pid}/stat", "rb") as stat, open(BOOT_ID, "rb") as boot:
-            state, *fields = stat.read().rpartition(b")")[2].split()
+        with open(BOOT_ID, "rb") as boot:
+            state, *fields = _stat(pid)
             return "" if state == b"Z" else (b"%s:%s" % (boot.read().strip(), fields[18])).decode()
     except (OSError, ValueError):
         return ""

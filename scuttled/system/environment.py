@@ -23,7 +23,16 @@ import trio
 from scuttled.api.services import WHY_CHARS_MAX
 from scuttled.config.settings import Config
 from scuttled.system import systemd, threads
-from scuttled.system.children import BOOT_ID, DEVNULL, PIPE, POLL_S, Child, Guard, scuttled_command
+from scuttled.system.children import (
+    BOOT_ID,
+    DEVNULL,
+    PIPE,
+    POLL_S,
+    Child,
+    Guard,
+    restore_locale,
+    scuttled_command,
+)
 from scuttled.system.machine import local_addresses, read_clocks, read_proc
 from scuttled.system.service_checks import Check
 from scuttled.system.signals import Signals
@@ -63,6 +72,7 @@ class Environment:
 
     def __init__(self) -> None:
         self.rng: random.Random = random.SystemRandom()
+        restore_locale()
         self.environ: MutableMapping[str, str] = os.environ
         # The sockets that systemd passed in. They must be adopted before trio opens anything.
         self.inherited = systemd.inherited_sockets(self.environ, os.getpid())

@@ -46,15 +46,28 @@ _RECEIVE_BYTES = 64 << 10
 _RESPONSE_HEAD = re.compile(rb"HTTP/\d\.\d (\d{3})\b.*?\n\r?\n", re.DOTALL)
 
 
-def pause_s(interval_s: float, starting_for_s: float | None) -> float:
-    """Return the time from the start of one check to that of the next.
+class CheckSchedule:
+    """When the checks of one instance are due. All times are in seconds of one monotonic clock.
 
-    An instance that has been starting for `starting_for_s` is checked sooner, so that it is listed
-    soon after it is ready. One that never gets ready falls back to the interval.
+    A starting instance is checked sooner, so that it is listed soon after it is ready. One that
+    never gets ready falls back to the interval. A new address is a new start.
     """
-    if starting_for_s is None:
-        return interval_s
-    return min(interval_s, max(STARTING_PAUSE_MIN_S, starting_for_s / 10))
+
+    def __init__(self, interval_ms: int, successes: int, address: str, now_s: float) -> None:
+        self._interval_s = interval_ms / 1000
+        self._successes = successes
+        self._address = address
+        self._started_s = now_s
+
+    def next_s(self, began_s: float, address: str, *, is_starting: bool, passed: bool) -> float:
+        """Return when the next check is due, given the last one and how the instance is listed."""
+        if address != self._address:
+            self._address, self._started_s, passed = address, began_s, False
+        # Several successes show that a server is stable only if time passes between them.
+        if not is_starting or (passed and self._successes > 1):
+            return began_s + self._interval_s
+        pause_s = max(STARTING_PAUSE_MIN_S, (began_s - self._started_s) / 10)
+        return began_s + min(self._interval_s, pause_s)
 
 
 class Waiter(Protocol):

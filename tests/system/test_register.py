@@ -121,6 +121,34 @@ def test_it_sends_the_stop_signal_and_outlives_a_server_behind_a_script(shared, 
     assert not is_running(pid)
 
 
+def test_a_job_that_ignores_the_stop_signal_is_ended_after_the_server(shared, register):
+    job = "(trap '' USR1; sh -c 'echo $PPID'; while sleep 0.05; do :; done)"
+    script = ("--", "sh", "-c", f'{job} & "$@" | (trap "" USR1; sed -u s/^/+/)', "sh", *CHILD[1:])
+    web = register(shared, "--check", "true", "--drain", "1ms", "--stop-signal", "usr1", *script)
+    server, helper = map(int, sorted([web.line(), web.line()]))
+    web.process.terminate()
+    until(lambda: "waiting for the rest" in web.said())
+    assert is_running(helper)
+    os.kill(server, signal.SIGTERM)
+    web.process.wait(PATIENCE_S)
+    assert not is_running(helper)
+
+
+def test_ctrl_z_suspends_nothing_if_no_shell_could_resume_it(tmp_path):
+    keyboard, terminal = os.openpty()
+    script = "trap 'exit 7' CONT; echo; while sleep 0.05; do :; done"
+    argv = ["env", "--default-signal", "setsid", "--ctty", *without_daemon(tmp_path), "sh", "-c"]
+    with subprocess.Popen([*argv, script], stdin=terminal, stdout=subprocess.PIPE) as process:
+        try:
+            process.stdout.readline()
+            os.write(keyboard, b"\x1a")
+            assert process.wait(PATIENCE_S) == 7
+        finally:
+            process.kill()
+            os.close(keyboard)
+            os.close(terminal)
+
+
 def test_a_command_that_ends_by_itself_is_reported_and_leaves_nothing(shared, register):
     web = register(shared, *PASSING, "--", "sh", "-c", "sleep 1000 & echo $!")
     pid = int(web.line())
@@ -158,6 +186,25 @@ def test_the_child_inherits_what_it_would_without_register(tmp_path, locale, com
     env = ["env", "-i", "--ignore-signal=HUP,CHLD", "--block-signal=USR1", locale]
     wrapped = subprocess.check_output([*env, *without_daemon(tmp_path), *command])
     assert wrapped == subprocess.check_output([*env, *command])
+
+
+def test_the_commands_of_a_daemon_get_its_locale(fleet, tmp_path):
+    (tmp_path / "template").write_text("text")
+    (config := tmp_path / "rules.toml").write_text(f"""
+        [[service]]
+        name = "web"
+        port = 80
+        check = "echo $LC_CTYPE >>{tmp_path}/seen"
+        interval = "1h"
+        [[render]]
+        template = "{tmp_path}/template"
+        dest = "{tmp_path}/output"
+        run = "echo $LC_CTYPE >>{tmp_path}/seen"
+    """)
+    (seen := tmp_path / "seen").touch()
+    fleet.daemon(args=["--config", str(config)], env={"LC_ALL": "", "LC_CTYPE": "C"})
+    until(lambda: seen.read_text().count("\n") == 2)
+    assert seen.read_text() == "C\nC\n"
 
 
 def without_daemon(folder):

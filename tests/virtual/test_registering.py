@@ -233,7 +233,23 @@ def test_a_follower_of_0_3_keeps_the_replica_that_passes(fleet, daemon, leaving)
     owners[1 - leaving].close()
 
 
+def test_a_new_address_is_checked_without_another_interval(fleet, a, reload):
+    reload(f'{WEB}interval = "30s"')
+    fleet.time.sleep(315)
+    a.node.registrations.find_host = lambda previous: "10.0.0.2"
+    fleet.time.sleep(20)
+    assert [(each.address, each.state) for each in listed(a)] == [("10.0.0.2", "passing")]
+
+
 # --- options ---
+
+
+def test_the_first_successes_are_an_interval_apart(fleet, a, reload):
+    reload(f'{DB}interval = "10s"\nsuccesses = 3')
+    fleet.time.sleep(18)
+    assert [each.state for each in listed(a)] == ["starting"]
+    fleet.time.sleep(4)
+    assert [each.state for each in listed(a)] == ["passing"]
 
 
 def test_the_state_changes_after_the_given_numbers_of_results(daemon):

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from math import inf
-from pathlib import Path
 
 from scuttled.api.services import IN_A_ROW, IN_A_ROW_MAX, INTERVAL_MS
 from scuttled.cli.context import Settings
@@ -28,6 +27,7 @@ from scuttled.system.children import (
     adopt_orphans,
     prctl,
     reap_orphans,
+    restore_locale,
 )
 
 LEFTOVERS_S = 30.0  # for the rest of the group to stop, after the command has ended by itself
@@ -140,7 +140,7 @@ def register(
     if settings.timeout_s and not check_timeout:
         say("--timeout limits only the wait for the daemon; --check-timeout limits a check")
     registration.on_change = report
-    _restore_locale()
+    restore_locale()
     with closing(registration):
         registration.open()
         if settings.argv:
@@ -171,17 +171,6 @@ def _parse_signal(text: str) -> int:
         if number in signal.valid_signals() - {signal.SIGSTOP, signal.SIGCONT, signal.SIGCHLD}:
             return number
     raise UsageError(f"invalid --stop-signal {text!r:.40}: expected a name such as QUIT or INT")
-
-
-def _restore_locale() -> None:
-    """Undo what Python does to the environment in the C locale (PEP 538). Children inherit it."""
-    if os.environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
-        with suppress(OSError):
-            at_start = Path("/proc/self/environ").read_bytes().split(b"\0")
-            del os.environ["LC_CTYPE"]
-            for name, _, value in (variable.partition(b"=") for variable in at_start):
-                if name == b"LC_CTYPE":
-                    os.environb[name] = value
 
 
 def _ignored_signals() -> set[int]:
@@ -236,6 +225,9 @@ class _Server:
         # A container runtime sends the stop signal of the image in place of SIGTERM.
         self._stopping = {*_STOPPING, stop_signal} - self._ignored.intersection(_STOPPING)
         self._is_draining = False  # a signal has asked for a stop
+        # The processes that were ignoring the last stop when it was sent. A shell makes its
+        # background jobs ignore SIGINT and SIGQUIT.
+        self._unreached: set[int] = set()
         self._child: Child  # set by `run`
 
     def run(self) -> int:
@@ -310,8 +302,8 @@ class _Server:
             ends_s = time.monotonic() + limit_s
             self._reap()
             while (is_left := self._child.has_processes()) and time.monotonic() < ends_s:
-                if next_signal(5 * POLL_S) in self._stopping:
-                    self._stop(signal.SIGTERM)  # background jobs ignore SIGINT and SIGQUIT
+                if next_signal(5 * POLL_S) in self._stopping or self._is_rest_unreached():
+                    self._stop(signal.SIGTERM)
                 self._reap()
             return not is_left
 
@@ -322,12 +314,21 @@ class _Server:
                 self._stop(signal.SIGKILL)
                 has_ended(1)
 
+    def _is_rest_unreached(self) -> bool:
+        """Return True if all that got the stop have ended. Until then they may need the others."""
+        if not self._unreached:
+            return False
+        parents = {each.pid: each.parent for each in self._child.processes()}
+        return {pid for pid, parent in parents.items() if parent not in parents} <= self._unreached
+
     def _reap(self) -> None:
         self._guard.open()  # if it was killed, its zombie would hide those of orphans
         reap_orphans()
 
     def _stop(self, number: int) -> None:
         """Signal the whole group, which includes a server behind a script, or a suspended one."""
+        processes = self._child.processes() if number != signal.SIGTERM else ()
+        self._unreached = {each.pid for each in processes if each.ignores(number)}
         with suppress(PermissionError):  # it runs as another user
             self._child.send_signal(number)
             self._child.send_signal(signal.SIGCONT)
@@ -337,7 +338,10 @@ class _Server:
         with suppress(OSError):  # it has ended, or runs as another user
             if number == signal.SIGTSTP and number not in self._ignored and is_in_foreground():
                 self._child.send_signal(signal.SIGSTOP)  # Ctrl-Z has no effect in its session
-                signal.raise_signal(signal.SIGSTOP)
+                # Unlike SIGSTOP, this has no effect if there is no shell that could resume the job.
+                handler = signal.signal(number, signal.SIG_DFL)
+                signal.raise_signal(number)
+                signal.signal(number, handler)
                 self._child.send_signal(signal.SIGCONT)
             else:
                 os.kill(self._child.pid, number)
