@@ -247,6 +247,9 @@ def test_it_waits_for_the_daemon_and_checks_at_once_after_a_restart(fleet, regis
     becomes(daemon, "web", "passing")
     before = listed(daemon)
     for count, end in enumerate((daemon.stop, daemon.kill9), 2):
+        # Only a confirmed state is restored. An acknowledged write brings its row to the disk.
+        until(lambda: "restored" not in daemon.text("-m", "_members", "export"))
+        daemon.text("set", "key", "value")
         end()
         daemon.start()
         until(lambda count=count: web.said().count("is passing") == len(runs.read_text()) == count)

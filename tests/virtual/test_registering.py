@@ -60,7 +60,7 @@ def reload(a, file):
 
 
 def problems(daemon):
-    return [each for each in daemon.run("status")[1].splitlines() if "service " in each]
+    return [each for each in daemon.run("status")[1].splitlines() if " on port " in each]
 
 
 def test_a_client_gets_only_the_answers_unless_it_asks_for_all(fleet, daemon):
