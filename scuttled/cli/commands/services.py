@@ -33,6 +33,7 @@ def services(
     An instance is starting, passing, failing, draining or lost. ANSWER says whether DNS and
     templates have it now. Exits with 1 if the service NAME has no answer, and with 69 while this
     node is joining. In a pipe: lines of SERVICE MACHINE ENDPOINT STATE SINCE ANSWER TAGS WHY.
+    A comma within a tag is %2C there.
     Metadata is shown on a terminal and with -j.
 
     With --follow, an instance that ends has the state gone. If the daemon restarts, the command
@@ -106,7 +107,8 @@ def _notes(instance: Instance) -> list[str]:
 def _columns(instance: Instance) -> tuple[object, ...]:
     where = (instance.name, instance.machine, instance.endpoint)
     state = (instance.state, rfc3339(instance.since_ms), instance.is_answer)
-    return (*where, *state, ",".join(instance.tags), instance.why)
+    tags = ",".join(tag.replace(",", "%2C") for tag in instance.tags)
+    return (*where, *state, tags, instance.why)
 
 
 def _follow(settings: Settings, signals: DeferredSignals, name: str, *, reconnect: bool) -> None:
