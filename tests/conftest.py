@@ -1,7 +1,8 @@
 """Which tests run, and how: see tests/README.md.
 
-Files below tests/system have the marker `system`. They run if `-m` or a path names them, and tests
-marked `long` only if `-m` names them. Without a path the tests run on all cores.
+Files below tests/system have the marker `system`, and those in SLOW the marker `slow`. They run if
+`-m` or a path names them, and tests marked `long` only if `-m` names them. Without a path the tests
+run on all cores.
 """
 
 import inspect
@@ -21,6 +22,15 @@ from support.waiting import PATIENCE_S
 from scuttled.__main__ import RECURSION_LIMIT
 
 SYSTEM = Path(__file__).parent / "system"
+# Large clusters, and days of virtual time.
+SLOW = {
+    Path(__file__).parent / name
+    for name in """
+        simulation/test_fleets.py simulation/test_runs.py simulation/test_trials.py
+        virtual/test_clusters.py virtual/test_failure_detector.py virtual/test_services.py
+        virtual/test_wrong_clocks.py
+    """.split()
+}
 
 # With this set, each of the many programs that tests start would compile scuttled again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -50,7 +60,7 @@ def pytest_cmdline_main(config):
     names_tests = config.args_source is pytest.Config.ArgsSource.ARGS
     wanted = [option.markexpr] if option.markexpr else []
     if not wanted and not names_tests:
-        wanted.append("not system")
+        wanted.append("not system and not slow")
     if "long" not in option.markexpr:
         wanted.append("not long")
     option.markexpr = " and ".join(f"({each})" for each in wanted)
@@ -70,6 +80,8 @@ def pytest_configure(config):
 def pytest_itemcollected(item):
     if SYSTEM in item.path.parents:
         item.add_marker("system")
+    if item.path in SLOW:
+        item.add_marker("slow")
 
 
 @pytest.fixture(autouse=True)

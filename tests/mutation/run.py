@@ -280,7 +280,9 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--only", default="", metavar="PART", help="part of a file's name")
     parser.add_argument("--named", action="store_true", help="the breaks that once survived")
-    parser.add_argument("tests", nargs="*", help="what pytest runs; without them its default run")
+    parser.add_argument(
+        "tests", nargs="*", help="what pytest runs; without them all but system tests"
+    )
     given = parser.parse_args()
     tests = Tests(list(named()) if given.named else picked(given.only, given.seed), given.count)
     os.chdir(ROOT)
@@ -288,7 +290,7 @@ def main():
     # The folder of `tmp_path` is in that of each process. Its usual name is too long for sockets.
     options = ["-qqs", "-n0", "-pno:cacheprovider", "--basetemp=/proc/self/cwd/t"]
     with tempfile.TemporaryDirectory(prefix="broken-") as tempfile.tempdir:
-        code = pytest.main([*options, *given.tests], plugins=[tests])
+        code = pytest.main([*options, *(given.tests or ["-m", "not system"])], plugins=[tests])
     if code != 0:
         return code
     caught = tests.outcomes["killed"] + tests.outcomes["hung"]

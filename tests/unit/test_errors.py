@@ -34,23 +34,23 @@ def test_the_hint_installs_the_extra_into_this_python():
     python, *words = shlex.split(error.hint)
     assert python == sys.executable
     assert words[:3] == ["-m", "pip", "install"]
-    assert [word.partition(">=")[0] for word in words[3:]] == ["cryptography"]
+    assert {word.partition(">=")[0] for word in words[3:]} == {"bcrypt", "cryptography"}
 
 
 def test_without_pip_the_hint_uses_uv_or_pipx(monkeypatch, tmp_path):
     """Neither `uv tool install` nor `pipx install` puts pip beside the program."""
     monkeypatch.setitem(sys.modules, "pip", None)
-    hint = not_installed("signing", "secure").hint
-    assert hint.startswith(f"uv pip install --python {sys.executable} 'cryptography>=")
+    hint = not_installed("rendering", "render").hint
+    assert hint.startswith(f"uv pip install --python {sys.executable} 'jinja2>=")
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     (tmp_path / "pipx_metadata.json").touch()
-    hint = not_installed("signing", "secure").hint
-    assert hint.startswith(f"pipx inject {tmp_path.name} 'cryptography>=")
+    hint = not_installed("rendering", "render").hint
+    assert hint.startswith(f"pipx inject {tmp_path.name} 'jinja2>=")
 
 
 def test_without_an_installation_there_is_no_hint(monkeypatch):
     monkeypatch.setattr(metadata, "requires", Mock(side_effect=metadata.PackageNotFoundError))
-    assert not_installed("signing", "secure").hint == ""
+    assert not_installed("rendering", "render").hint == ""
 
 
 @pytest.mark.parametrize("use", [keys.check_with_ed25519, lambda: keys.make_signer(bytes(32))])

@@ -15,7 +15,7 @@ import click
 
 from scuttled.cli import output
 from scuttled.cli.context import Settings
-from scuttled.cli.declaration import COMMANDS, argument, command
+from scuttled.cli.declaration import COMMANDS, DECLARED, argument, command
 from scuttled.cli.manual import (
     README,
     SHELVES,
@@ -72,7 +72,7 @@ def help(
             sections = [*sections_of(pages)]
             if exact := named(name, sections):
                 name, content = exact[0].topic, _section_text(exact, pages)
-            elif found := search(name, sections):
+            elif not _is_mistyped_subcommand(topic) and (found := search(name, sections)):
                 name, content = found[0][0].topic, _found_text(found)
             else:
                 raise
@@ -82,6 +82,11 @@ def help(
         _page(content)
     else:
         output.write(content)
+
+
+def _is_mistyped_subcommand(words: Sequence[str]) -> bool:
+    names = [name.split()[1] for name in DECLARED if name.startswith(f"{words[0]} ")]
+    return len(words) == 2 and bool(did_you_mean(words[1], names))
 
 
 def _section_text(sections: list[Section], pages: Container[str]) -> str:
