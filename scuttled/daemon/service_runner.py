@@ -58,12 +58,15 @@ class ServiceRunner:
             self._nursery = None
             self._guard.close()
 
-    def configure(self, rules: Iterable[ServiceRule]) -> None:
-        """Replace the services. Those that did not change are not touched."""
+    def configure(self, rules: Iterable[ServiceRule], keep: Iterable[LocalKey] = ()) -> None:
+        """Replace the services. Those that did not change are not touched.
+
+        The instances in `keep` stay registered even without a rule.
+        """
         self._rules = tuple(rules)
         if self._nursery is None:
             return
-        wanted = {rule.service.key for rule in self._rules}
+        wanted = {rule.service.key for rule in self._rules}.union(keep)
         for rule in [rule for rule in self._running if rule not in self._rules]:
             self._running.pop(rule).cancel()
             self._refusals.pop(rule, None)

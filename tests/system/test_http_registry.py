@@ -89,6 +89,22 @@ def test_a_held_instance_has_the_settings_of_its_latest_request_until_all_end(si
     site.becomes()
 
 
+def test_an_instance_stays_when_an_unchecked_hold_outlasts_a_checked_one(site):
+    def passing_since(tag):
+        def found():
+            return [each for each in listed(site.daemon) if each.tags == (tag,)]
+
+        until(lambda: [each.state for each in found()] == ["passing"], tag)
+        return found()[0].since_ms
+
+    site.ask("PUT", f"{WEB}&hold&unchecked&tag=old")
+    since_ms = passing_since("old")
+    site.listen(site.a)
+    with site.ask("PUT", f"{WEB}&hold&tag=new"):
+        passing_since("new")
+    assert passing_since("old") == since_ms
+
+
 def test_a_delete_at_the_listed_address_ends_all_holds(site):
     first, second = (site.ask("PUT", f"{WEB}&hold") for _ in range(2))
     address = json.loads(first.readline())["address"]

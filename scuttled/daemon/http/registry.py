@@ -56,7 +56,7 @@ _LISTS = ("tag", "meta", "header")
 class Runner(Protocol):
     """Checks instances and is their owner, as daemon/service_runner does."""
 
-    def configure(self, rules: Iterable[ServiceRule]) -> None: ...
+    def configure(self, rules: Iterable[ServiceRule], keep: Iterable[LocalKey] = ()) -> None: ...
 
 
 class _Rule(ServiceRule):
@@ -186,7 +186,8 @@ class Registry:
             self._node.registrations.remove(self._runner, self._now(), key)
         else:
             self._registered[key] = registered
-        self._runner.configure(each.rule for each in self._registered.values() if each.is_checked)
+        checked = (each.rule for each in self._registered.values() if each.is_checked)
+        self._runner.configure(checked, keep=self._registered)
 
     def _text(self) -> str:
         return f"format {FORMAT}\n" + "".join(each.line for each in self._registered.values())
