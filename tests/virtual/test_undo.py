@@ -345,3 +345,14 @@ def test_the_question_says_that_keys_with_a_ttl_do_not_come_back(daemon, command
         daemon.cli("-m", "m", "set", *words.split())
     screen = daemon.on_terminal("-m", "m", *command.split(), typed=b"n\n")[1]
     assert f"can't be undone for {keys} with a TTL" in screen
+
+
+def test_a_plan_for_changes_of_others_says_whose_record_it_is(fleet):
+    a, b = fleet.chain("a", "b")
+    a.cli("set", "k", "1", "--wait", "all")
+    b.stop()
+    a.cli("set", "k", "2")
+    fleet.time.sleep(6)
+    a.cli("set", "k", "3")
+    b.start().wait("--synced")
+    assert "the values that b saw" in b.run("undo", "k", "--to", "4s", "--dry-run")[2]

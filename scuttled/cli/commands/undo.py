@@ -204,6 +204,11 @@ def _gaps(client: Client, plan: Plan, to: int | None) -> list[str]:
     writers = {revision(row.rev)[0]: row.name for row in doubtful}
     if others := sorted(name or node for node, name in writers.items() if node != this["node"]):
         gaps.append(f"the last writer may have the better record: try it on {format_names(others)}")
+    elif to and any(row and revision(row.rev)[0] != this["node"] for _, _, row in plan.steps):
+        # Values that were overwritten before they arrived leave no trace here.
+        gaps.append(
+            f"these are the values that {this['name']} saw; it misses some while it is away"
+        )
     return gaps
 
 

@@ -97,6 +97,7 @@ class OrderFollower:
     def _follow(self, client: Client, outage: Outage) -> None:
         self._publish(client)
         outage.end()
+        self._log(f"waiting for orders: {', '.join(self._names)}")
         patterns = [f"*/{self._machine.node}", f"*/{self._machine.node}/order"]
         stream = client.stream("watch", live=True, model=MODEL, patterns=patterns)
         while self._handled < self._limit and time.monotonic() < self._until:
@@ -155,9 +156,14 @@ class OrderFollower:
             state = State.INTERRUPTED
         listener.note_progress(math.ceil((time.monotonic() - began_s) * 1000))
         listener.finish(state, code, tap.text())
+        self._log(f"{about}: {state}")
         self._handled += 1
         self._exit_code = code
         return True
+
+    def _log(self, message: str) -> None:
+        if not self._settings.json:  # the daemon would log that of a rule as a warning
+            self._settings.say(f"scuttled: {message}")
 
     def _signers(self) -> tuple[Signers | None, str]:
         if self._signers_path is None:

@@ -222,6 +222,8 @@ class _Runner:
             elif any(result.state is State.FAILED for result in results):
                 message = "after a repair, --resume leaves out the machines that are ok"
                 self._settings.advise(message, f"scuttled run {view.name} --show -v")
+            elif self._sign is None and any(result.state is State.REFUSED for result in results):
+                self._settings.advise("--key FILE signs orders", "scuttled help signers")
             raise cause or Exit(code)
 
     def _record_fields(self, record: Run) -> dict[str, Any]:
