@@ -66,6 +66,8 @@ def test_a_signal_does_not_end_a_worker_that_waits_for_work(woken):
             assert worker.has_ended(PATIENCE_S)
             signal.pthread_kill(seen[-1], signal.SIGUSR1)
             os.sched_yield()
+        worker.start(lambda: None)  # so that the last signal arrives while it has a handler
+        assert worker.has_ended(PATIENCE_S)
     finally:
         worker.close()
         signal.signal(signal.SIGUSR1, before)

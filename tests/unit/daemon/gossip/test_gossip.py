@@ -165,6 +165,10 @@ async def test_connections_beyond_the_limit_are_closed_at_once(monkeypatch, capl
 )
 async def test_a_bug_in_a_link_ends_only_that_link(whose, name, monkeypatch, caplog):
     async with linked() as (a, b, nursery):
+        # The good link must be past its start, which would meet the same bug.
+        for writer, reader, key in ((b, a, "there"), (a, b, "back")):
+            writer.put(key, b"1")
+            await comes_true(lambda reader=reader, key=key: reader.value(key))
         monkeypatch.setattr(whose(b), name, None)  # calls it: TypeError
         Member(3).dial(nursery, b.address)
         await comes_true(lambda: "a bug in the link with" in caplog.text)
