@@ -109,7 +109,9 @@ class HistoryFile:
         with disk_errors(self.path, attempt), corrupt_rows(self.path):
             with suppress(FileExistsError):  # SQLite would let all users read a new file
                 os.close(os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-            with closing(sqlite3.connect(self.path, BUSY_TIMEOUT_S, isolation_level=None)) as db:
+            with closing(
+                sqlite3.connect(self.path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+            ) as db:
                 db.execute(f"PRAGMA synchronous = {self._level}")
                 db.execute("PRAGMA secure_delete = on")
                 db.execute("PRAGMA temp_store = memory")
