@@ -59,14 +59,15 @@ def _activated(fleet, systemd, names, *listens):
     require(ACTIVATE)
     where = [word for listen in listens for word in ("-l", str(listen))]
     prefix = [ACTIVATE, *where, f"--fdname={names}", f"-ENOTIFY_SOCKET={systemd.path}"]
-    a = fleet.daemon("a", prefix=prefix, start=False)
-    return a.start(wait=False)
+    a = fleet.daemon("a", prefix=prefix, start=False).start(wait=False)
+    # The file of a socket exists before it listens, and a trial connection would start the daemon.
+    until(lambda: a.log().count("Listening on ") == len(listens), "the sockets to listen")
+    return a
 
 
 def test_a_control_socket_of_systemd_is_used_and_stays(fleet, systemd):
     path = fleet.sockets / "a.sock"
     a = _activated(fleet, systemd, "control", path)
-    until(path.exists, "the socket")
     assert systemd.pending() == [], "the socket exists before the first call"
     inode = path.stat().st_ino
     with a.client() as client:
