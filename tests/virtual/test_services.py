@@ -196,6 +196,18 @@ def test_status_names_a_service_without_an_answer_on_every_machine(fleet, three,
     assert "shop" not in a.ask("status")["headline"]
 
 
+def test_the_first_status_finds_a_lease_behind_many_keys(fleet, daemon, monkeypatch):
+    monkeypatch.setattr("scuttled.core.services.directory.SEGMENTS_AT_ONCE", 1)
+    for first in range(0, 5000, 1000):
+        pairs = [each for n in range(first, first + 1000) for each in (str(n), b"v")]
+        daemon.ask("load", model="default", kind="text", pairs=pairs)
+    daemon.cli("set", "svc/shop/x", "10.0.0.9:80")
+    daemon.cli("set", "svc-drain/x", "repairs")
+    daemon.restart()
+    fleet.time.sleep(2)
+    assert daemon.ask("status")["unanswered"] == ["shop"]
+
+
 def test_a_second_owner_of_an_instance_is_refused(daemon, own):
     own(daemon)
     with daemon.client() as client, pytest.raises(Refused, match="already registered"):

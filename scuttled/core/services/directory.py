@@ -21,6 +21,7 @@ which order machines were lost.
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from math import inf
 
 from scuttled.api.services import (
@@ -54,6 +55,7 @@ from scuttled.util.address import parse_address
 
 # After a partition, verdicts are withdrawn one by one. The last resort outlasts it by this long.
 HEALING_S = 5.0
+SEGMENTS_AT_ONCE = 16  # of the log of keys: about 10 ms
 
 _PREFIXES = (LEASE_PREFIX.encode(), DRAIN_PREFIX.encode(), CLEAR)
 _WHY_LOST = {
@@ -188,9 +190,15 @@ class Directory:
         """Take in what has been written. This is cheap if there is nothing."""
         if self._members.model.log.end != self._members_end:
             self.maintain(now)
-        log = self._keys.log
-        if log.end != self._keys_end or (log.origin, log.forgotten) != self._keys_gaps:
+        while self._has_unread_keys():
             self._read_keys(now)
+
+    def try_update(self, now: Instant) -> bool:
+        """Update unless that would stall the loop. Returns False if keys are still unread."""
+        if len(list(islice(self.read_ahead(now), SEGMENTS_AT_ONCE))) == SEGMENTS_AT_ONCE:
+            return False
+        self.update(now)
+        return True
 
     def maintain(self, now: Instant) -> bool:
         """Follow the rows and the states of the members. Returns whether something has changed."""
@@ -332,15 +340,28 @@ class Directory:
 
     # --- following leases and drain keys ---
 
-    def _read_keys(self, now: Instant) -> None:
-        """Look at the keys below the two prefixes that were written since the last call."""
+    def read_ahead(self, now: Instant) -> Iterator[None]:
+        """Read the keys written so far, so that `update` finds few. Yields where others may run."""
+        end = self._keys.log.end  # later writes must not keep the caller here
+        while self._has_unread_keys():
+            self._read_keys(now)
+            if self._keys_end >= end:
+                return
+            yield
+
+    def _has_unread_keys(self) -> bool:
         log = self._keys.log
-        entries = log.entries(max(self._keys_end, log.origin))
-        changed = {slot_of(r) for _, r, _ in entries if r.startswith(_PREFIXES, SLOT_AT)}
+        return log.end > self._keys_end or (log.origin, log.forgotten) != self._keys_gaps
+
+    def _read_keys(self, now: Instant) -> None:
+        """Look at the unread keys below the two prefixes, in one segment of the log."""
+        log = self._keys.log
+        piece = log.piece(max(self._keys_end, log.origin), log.end)
+        changed = {slot_of(r) for r in piece.records if r and r.startswith(_PREFIXES, SLOT_AT)}
         if CLEAR in changed or (log.origin, log.forgotten) != self._keys_gaps:
             # Keys may have gone without an entry in the log.
             changed.update(self._drains, *self._leases.values())
-        self._keys_end, self._keys_gaps = log.end, (log.origin, log.forgotten)
+        self._keys_end, self._keys_gaps = piece.next, (log.origin, log.forgotten)
         for key in changed - {CLEAR}:
             slot = self._keys.live(key, now.wall_ms)
             if key.startswith(DRAIN_PREFIX.encode()):
@@ -357,7 +378,7 @@ class Directory:
             self._invalidate(*self.names())
 
     def _read_lease(self, key: bytes, slot: Slot | None) -> None:
-        name, _, label = key.decode().removeprefix(LEASE_PREFIX).partition("/")
+        name, _, label = key.decode(errors="replace").removeprefix(LEASE_PREFIX).partition("/")
         if not (is_service_name(name) and label) or "/" in label:
             return
         leases = self._leases[name]

@@ -9,6 +9,7 @@ from support.scenes import TICKS, a_map, at, node_id, put, receive_row, row_key,
 
 from scuttled.core.membership.failure_detector import FailureDetector
 from scuttled.core.membership.membership import MEMBERS, Membership, NodeSettings, Verdict
+from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES
 from scuttled.core.replica.update import TICKS_PER_MS
 from scuttled.core.services.directory import Directory
 from scuttled.core.services.presence import TRANSITIONS, Presence, Sign
@@ -399,3 +400,30 @@ def test_only_a_key_with_an_address_is_a_lease(value, endpoints):
     scene = Scene()
     put(scene.keys, "svc/web/x", value)
     assert [instance.endpoint for instance in scene.instances] == endpoints
+
+
+def fill_segments(scene, number):
+    for _ in range(number * SEGMENT_ENTRIES):
+        put(scene.keys, str(next(scene.ticks)))
+
+
+def test_a_long_log_of_keys_is_read_in_steps(monkeypatch):
+    monkeypatch.setattr("scuttled.core.services.directory.SEGMENTS_AT_ONCE", 2)
+    scene = Scene()
+    fill_segments(scene, 3)
+    put(scene.keys, "svc/web/x", "10.0.0.9")
+    assert not scene.directory.try_update(scene.now)
+    assert scene.directory.names() == []
+    assert scene.directory.try_update(scene.now)
+    assert scene.directory.names() == ["web"]
+
+
+def test_writers_do_not_prolong_reading_ahead_and_an_update_reads_the_rest():
+    scene = Scene()
+    fill_segments(scene, 2)
+    steps = scene.directory.read_ahead(scene.now)
+    next(steps)
+    fill_segments(scene, 2)
+    put(scene.keys, "svc/web/x", "10.0.0.9")
+    assert list(steps) == []
+    assert [instance.endpoint for instance in scene.instances] == ["10.0.0.9"]
