@@ -168,6 +168,10 @@ class Daemon:
         args = ["wait", *conditions, "--timeout", f"{timeout_s:g}s"]
         assert invoke(cli, args, Settings(self.env)) == 0
 
+    def join(self, target):
+        """Run `scuttled join`, which by default waits only 3 s for the link."""
+        self.cli("join", target, "--timeout", f"{PATIENCE_S:g}s")
+
     def begin(self, *args, env=None, **popen):
         """Start a command against it that goes on, like `watch`."""
         return begin_scuttled(*args, env={**self.env, **(env or {})}, **popen)

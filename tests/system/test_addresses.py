@@ -36,14 +36,14 @@ def test_a_node_is_dialled_by_ipv4_by_ipv6_and_by_its_link_local_address(fleet, 
     a, b = daemons = [serve(fleet, machine, *ONLY_CONFIGURED, listen="[::]") for machine in two]
     assert a.json("invite")[0]["addresses"] == [f"10.77.0.1:{PORT}", f"[fd77::1]:{PORT}"]
     link_local = f"[fe80::77:1%{interface}]"
-    b.cli("join", link_local)
+    b.join(link_local)
     know(daemons, "", "")
     assert a.json("status")[0]["seen_as"] == ["fe80::77:1"], "the zone of b means nothing to a"
     b.cli("part", link_local)
-    b.cli("join", "[fd77::1]")
+    b.join("[fd77::1]")
     know(daemons, "[fd77::1]", "[fd77::2]")
     b.cli("part", "[fd77::1]")
-    b.cli("join", "10.77.0.1")
+    b.join("10.77.0.1")
     know(daemons, "10.77.0.1", "10.77.0.2")
     assert b.json("status")[0]["offered"] == [f"10.77.0.2:{PORT}", f"[fd77::2]:{PORT}"]
 
@@ -56,7 +56,7 @@ def test_the_hints_of_invite_link_machines_that_only_have_ipv6(fleet, two):
     )
     _, line, advice = b.run("invite")
     assert f"scuttled serve --listen '[::]' --join {line.strip()}\n" in advice
-    a.cli("join", line.strip())
+    a.join(line.strip())
     a.wait("--peers", "1")
 
 

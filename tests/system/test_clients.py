@@ -255,6 +255,8 @@ ORPHAN = """
 gone, alive = os.pipe()
 registration = client.register(model, 1, drain=0)
 registration.open()
+while not client.services(model, all=True):  # the list may lag by a second
+    os.sched_yield()
 if fork():
     os._exit(0)
 os.close(alive)

@@ -201,10 +201,11 @@ def test_the_page_works_below_the_path_of_a_proxy_and_shows_markup_as_text(fleet
         proxy.behind = (host, int(port))
         page = browser.open(f"http://{host}:{proxy.server_address[1]}/below/")
         _agrees(page, daemon, a="self")
-        daemon.cli("set", "svc/web", "10.0.0.9:80")
-        page.until("document.querySelector('#tail tbody').textContent.includes('10.0.0.9:80')")
         shown = f"textContent.includes({json.dumps(MARKUP)})"
         page.until(f"document.querySelector('#tree tbody').{shown}")
+        # Only a write after the snapshot is listed as a change.
+        daemon.cli("set", "svc/web", "10.0.0.9:80")
+        page.until("document.querySelector('#tail tbody').textContent.includes('10.0.0.9:80')")
         assert page.run("document.querySelectorAll('table img, table script').length") == 0
         assert page.complaints() == []
     page.go(f"http://{host}:{port}/v1/default/page")

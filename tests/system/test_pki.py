@@ -36,14 +36,14 @@ def test_nodes_with_and_without_certificates_are_in_one_cluster(office):
     a = office.daemon("a")
     c, d = office.fleet.daemon("c"), office.fleet.daemon("d")
     k = office.fleet.daemon("k", args=["--tls-ca", str(office.folder / "ca.crt")])
-    c.cli("join", a.text("invite").strip())
-    d.cli("join", c.text("invite").strip())
-    k.cli("join", a.text("invite").strip())
+    c.join(a.text("invite").strip())
+    d.join(c.text("invite").strip())
+    k.join(a.text("invite").strip())
     b = office.daemon("b", "a", "k")
     b.wait("--peers", "2")
     d.cli("set", "greeting", "hello")
     b.wait("--key", "greeting=hello")
-    a.cli("join", c.address)  # c takes no certificate, so a is known there by its key
+    a.join(c.address)  # c takes no certificate, so a is known there by its key
     until(lambda: a.peers().get("c", {}).get("state") == "up", "a to be linked with c")
     a.stop()
     b.cli("set", "answer", "hello")

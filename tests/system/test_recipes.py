@@ -128,6 +128,7 @@ def test_the_recipes_hold_through_a_restart_a_late_join_and_a_death(add_host, mo
     web2.run(emit.replace("v42", "v44"))
     web2.run("scuttled del flags/new")
     db1.shows("flags", "True", "False", "None")
+    web2.shows("flags", "False", "None")
     db1.shows("reloads", "10.0.0.1:", "10.0.0.1: 10.0.0.2:", "10.0.0.2:")
     assert "2 of 3 machines up; web1 silent" in db1.daemon.fails(1, "status", "--check")
 

@@ -53,6 +53,7 @@ def test_sigterm_drains_before_the_child_gets_it(shared, register):
     for number in (signal.SIGHUP, signal.SIGUSR1):  # the child still runs
         web.process.send_signal(number)
         assert web.line() == number.name
+    until(lambda: "is draining" in web.said())
     web.process.terminate()  # skips the wait
     assert web.process.wait(PATIENCE_S) == 7
     states = ("starting", "passing", "draining: it is being stopped")

@@ -151,7 +151,7 @@ def site(fleet, tmp_path, monkeypatch):
             site.start_daemon(name)
             site.start_service(name)
         for name in "bc":
-            site.daemons[name].cli("join", site.daemons["a"].text("invite").strip())
+            site.daemons[name].join(site.daemons["a"].text("invite").strip())
         for daemon in site.daemons.values():
             daemon.wait("--peers", "2")
         site.start_proxies(tmp_path)

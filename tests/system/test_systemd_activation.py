@@ -39,7 +39,9 @@ def test_systemd_receives_readiness_status_reloads_and_the_end(fleet, systemd, t
         assert ("; reload failed: " in done["STATUS"]) == is_refused
 
     assert a.stop() == 0
-    assert systemd.pending()[-1] == {"STOPPING": "1"}
+    # The status is updated each second, also during the stop.
+    states = [fields for fields in systemd.pending() if fields.keys() != {"STATUS"}]
+    assert states == [{"STOPPING": "1"}]
 
 
 def test_the_watchdog_gets_signs_of_life_only_while_the_event_loop_runs(fleet, systemd):

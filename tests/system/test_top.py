@@ -38,7 +38,8 @@ def test_the_screen_outlives_its_daemon_and_shows_peers_that_died_first(fleet):
         a.cli("set", "color", "blue")
         assert "color  green" in await view.shows("color  blue")
 
-    look(a.socket, scene)
+    # The header needs room for a third problem, which appears 5 s after the start of `a`.
+    look(a.socket, scene, size=(200, 40))
 
 
 def test_keys_are_found_by_folders_with_their_values(daemon):
@@ -48,7 +49,9 @@ def test_keys_are_found_by_folders_with_their_values(daemon):
     daemon.cli("set", "lease", "mine", "--ttl", "1h")
 
     async def scene(view):
-        await view.press("2", "enter")
+        await view.press("2")
+        await view.shows("default  map")
+        await view.press("enter")
         await view.shows("lease  mine", "59m", "svc/   3 keys")
         await view.press("down", "enter")
         await view.shows('[red]  {"a":1}', "logo   89 50 4e 47", "web/   1 key")

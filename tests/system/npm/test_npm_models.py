@@ -87,7 +87,7 @@ def test_an_id_can_be_used_again_and_in_several_places(fleet, npm):
     twins = [npm("model", "P", at) for at in (at_x, at_y, at_y)]
     for number, twin in enumerate(twins):
         twin("many", f"twin{number}/", 20)
-    x.cli("join", y.address)
+    x.join(y.address)
     expected = {f"twin{number}/{n}": {"n": n} for number in range(3) for n in range(20)}
     expected["early"] = 1
     for daemon in (x, y):
@@ -109,7 +109,7 @@ def test_events_reach_each_peer_once_also_by_two_ways(fleet, npm):
         both("emit", "msg", {"n": number})
     for peer in others:
         until(lambda peer=peer: len(peer("heard")) == 52, "the events while apart")
-    x.cli("join", y.address)
+    x.join(y.address)
     y.cli("-m", "news", "emit", "msg", "last")
     expected = [["other", "two", "arguments"], ["msg"], ["msg", "last"]]
     expected += [["msg", {"n": number}] for number in range(50)]

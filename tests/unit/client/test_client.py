@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 from support.scripted_daemon import HANG_UP, ScriptedDaemon, error, rev
 from support.unprivileged import unprivileged
-from support.waiting import PATIENCE_S
+from support.waiting import PATIENCE_S, until
 
 from scuttled import errors
 from scuttled.aio import Client as AsyncClient
@@ -194,15 +194,20 @@ def test_waiting_uses_select_poll_which_gevent_replaces(client, monkeypatch):
 
 def test_a_signal_handler_may_use_the_client_that_it_interrupts(daemon, client):
     def interrupt(request):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        def is_handled():  # a signal just before poll() does not interrupt it
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+            return first.locked()
+
+        until(is_handled)
         return []
 
     def handle(number, frame):
-        found.append(client.get("k"))
-        daemon.push("wait", ok={"done": True})
+        if first.acquire(blocking=False):
+            found.append(client.get("k"))
+            daemon.push("wait", ok={"done": True})
 
     daemon.answers["wait"] = interrupt
-    found = []
+    found, first = [], threading.Lock()
     before = signal.signal(signal.SIGUSR1, handle)
     try:
         assert client.request("wait") == {"done": True}
@@ -298,11 +303,14 @@ def test_closing_a_stream_ends_a_wait_for_its_rows(daemon, client):
     assert waiting.result(PATIENCE_S) == []
     stream = client.stream("watch", live=True)
     next(stream)
-    before = signal.signal(signal.SIGALRM, lambda *_: stream.close())
+    first = threading.Lock()
+    before = signal.signal(signal.SIGALRM, lambda *_: first.acquire(False) and stream.close())
     try:
-        signal.setitimer(signal.ITIMER_REAL, 0.01)
+        # It repeats, since a signal just before poll() does not interrupt it.
+        signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
         assert list(stream) == []
     finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
     assert client.request("cancel") == {}
 
