@@ -37,6 +37,7 @@ from scuttled.core.membership.membership import MEMBERS, Member, Membership
 from scuttled.core.models.map import Map
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.receiver import Receiver
+from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES
 from scuttled.core.replica.change import CLEAR, JSON, SLOT_AT, Slot, slot_of
 from scuttled.core.replica.update import TICKS_PER_MS, Instant, NodeId, node_of
 from scuttled.core.services.entries import Entry, read_entries, reason
@@ -190,7 +191,8 @@ class Directory:
         """Take in what has been written. This is cheap if there is nothing."""
         if self._members.model.log.end != self._members_end:
             self.maintain(now)
-        while self._has_unread_keys():
+        log = self._keys.log
+        while log.end > self._keys_end or (log.origin, log.forgotten) != self._keys_gaps:
             self._read_keys(now)
 
     def try_update(self, now: Instant) -> bool:
@@ -343,18 +345,15 @@ class Directory:
     def read_ahead(self, now: Instant) -> Iterator[None]:
         """Read the keys written so far, so that `update` finds few. Yields where others may run."""
         end = self._keys.log.end  # later writes must not keep the caller here
-        while self._has_unread_keys():
-            self._read_keys(now)
-            if self._keys_end >= end:
-                return
-            yield
+        count = 0
+        while self._keys_end < end:
+            if count >= SEGMENT_ENTRIES:  # restarts leave segments that are nearly empty
+                count = 0
+                yield
+            count += self._read_keys(now)
 
-    def _has_unread_keys(self) -> bool:
-        log = self._keys.log
-        return log.end > self._keys_end or (log.origin, log.forgotten) != self._keys_gaps
-
-    def _read_keys(self, now: Instant) -> None:
-        """Look at the unread keys below the two prefixes, in one segment of the log."""
+    def _read_keys(self, now: Instant) -> int:
+        """Find leases and drain keys in the next piece of the log. Returns its length."""
         log = self._keys.log
         piece = log.piece(max(self._keys_end, log.origin), log.end)
         changed = {slot_of(r) for r in piece.records if r and r.startswith(_PREFIXES, SLOT_AT)}
@@ -368,6 +367,7 @@ class Directory:
                 self._read_drain(key, slot)
             else:
                 self._read_lease(key, slot)
+        return len(piece.records)
 
     def _read_drain(self, key: bytes, slot: Slot | None) -> None:
         before = self._drains.pop(key, None)
