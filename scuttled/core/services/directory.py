@@ -56,7 +56,7 @@ from scuttled.util.address import parse_address
 
 # After a partition, verdicts are withdrawn one by one. The last resort outlasts it by this long.
 HEALING_S = 5.0
-SEGMENTS_AT_ONCE = 16  # of the log of keys: about 10 ms
+SEGMENTS_AT_ONCE = 16  # of the log of keys: about 10 ms, if few of them are leases
 
 _PREFIXES = (LEASE_PREFIX.encode(), DRAIN_PREFIX.encode(), CLEAR)
 _WHY_LOST = {
@@ -193,7 +193,7 @@ class Directory:
             self.maintain(now)
         log = self._keys.log
         while log.end > self._keys_end or (log.origin, log.forgotten) != self._keys_gaps:
-            self._read_keys(now)
+            self._read_keys(now, log.end)
 
     def try_update(self, now: Instant) -> bool:
         """Update unless that would stall the loop. Returns False if keys are still unread."""
@@ -344,20 +344,21 @@ class Directory:
 
     def read_ahead(self, now: Instant) -> Iterator[None]:
         """Read the keys written so far, so that `update` finds few. Yields where others may run."""
-        end = self._keys.log.end  # later writes must not keep the caller here
+        end = self._keys.log.end  # later entries need a later `now`
         count = 0
         while self._keys_end < end:
             if count >= SEGMENT_ENTRIES:  # restarts leave segments that are nearly empty
                 count = 0
                 yield
-            count += self._read_keys(now)
+            count += self._read_keys(now, end)
 
-    def _read_keys(self, now: Instant) -> int:
+    def _read_keys(self, now: Instant, end: int) -> int:
         """Find leases and drain keys in the next piece of the log. Returns its length."""
         log = self._keys.log
-        piece = log.piece(max(self._keys_end, log.origin), log.end)
+        piece = log.piece(max(self._keys_end, log.origin), end)
         changed = {slot_of(r) for r in piece.records if r and r.startswith(_PREFIXES, SLOT_AT)}
-        if CLEAR in changed or (log.origin, log.forgotten) != self._keys_gaps:
+        is_overtaken = log.forgotten >= self._keys_end
+        if CLEAR in changed or (is_overtaken and (log.origin, log.forgotten) != self._keys_gaps):
             # Keys may have gone without an entry in the log.
             changed.update(self._drains, *self._leases.values())
         self._keys_end, self._keys_gaps = piece.next, (log.origin, log.forgotten)
@@ -375,7 +376,8 @@ class Directory:
             since_ms = before[0] if before else slot.timestamp // TICKS_PER_MS
             self._drains[key] = since_ms, reason(_text_of(slot))
         if self._drains.get(key) != before:
-            self._invalidate(*self.names())
+            self._views.clear()
+            self.version += 1
 
     def _read_lease(self, key: bytes, slot: Slot | None) -> None:
         name, _, label = key.decode(errors="replace").removeprefix(LEASE_PREFIX).partition("/")

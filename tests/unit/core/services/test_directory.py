@@ -418,6 +418,17 @@ def test_a_long_log_of_keys_is_read_in_steps(monkeypatch):
     assert scene.directory.names() == ["web"]
 
 
+def test_reading_ahead_does_not_judge_later_keys_by_its_old_time():
+    scene = Scene()
+    fill_segments(scene, 1)
+    put(scene.keys, "last")
+    steps = scene.directory.read_ahead(scene.now)
+    next(steps)
+    put(scene.keys, "svc/web/x", "10.0.0.9")
+    list(steps)
+    assert scene.directory.names() == []
+
+
 def test_writers_do_not_prolong_reading_ahead_and_an_update_reads_the_rest():
     scene = Scene()
     fill_segments(scene, 2)
