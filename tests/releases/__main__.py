@@ -13,7 +13,7 @@ from pathlib import Path
 import compare
 import names
 
-RELEASES = {"0.2.0": "2936c790", "0.3.0": "ba39e773"}
+RELEASES = {"0.2.0": "2936c790", "0.3.0": "ba39e773", "0.4.0": "619e3e36"}
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 

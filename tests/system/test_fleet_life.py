@@ -19,7 +19,7 @@ from support.real_site import open_site
 from scuttled.simulation.scenarios import Operator
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("ba39e773", "2936c790", "89d92e9")
+RELEASES = ("619e3e36", "ba39e773", "2936c790", "89d92e9")
 
 
 def live(directory, seed, scenarios, executable=lambda name: SCUTTLED):
