@@ -61,6 +61,7 @@ from scuttled.core.protocol.messages import (
     Reset,
     Response,
     Tell,
+    Wait,
 )
 from scuttled.core.replica.change import DELETED, parse
 from scuttled.core.replica.folds import TIME, is_fold_name
@@ -116,6 +117,19 @@ def catching_up():
         write(one, f"large{n}", "x" * 20_000)
     talk.dial()
     talk.then("It breaks. n1 writes 40 times to one key, 8 large values, and dials again.")
+    return talk
+
+
+def resuming():
+    one, two = a_node(1), a_node(2)
+    talk = linked(one, two)
+    for n in range(7):
+        write(one, f"large{n}", "x" * 5_000)
+    talk.tell("n1 writes 7 large values. The first window takes 4 of them.")
+    talk.speak(0)
+    talk.line.hang_up()
+    talk.dial()
+    talk.then("The link breaks, and n1 dials again.")
     return talk
 
 
@@ -503,15 +517,17 @@ def _shown(message):
             return "JOIN: the secret of an invitation"
         case ClockMessage():
             return _clock(message)
-        case Delta(model, round_, runs, cursor, commit, hurry):
-            said = f"DELTA {model} round {round_}: {_runs(model, runs)}cursor {cursor}"
+        case Delta(model, round_, runs, _, commit, hurry):
+            said = f"DELTA {model} round {round_}: {_runs(model, runs)}{_position(message)}"
             said += "" if commit is None else f", commit {_times(commit)}"
             return said + (", hurry" if hurry else "")
-        case Reset(model, round_, runs, cursor, end):
-            said = f"RESET {model} round {round_}: {_runs(model, runs)}cursor {cursor}"
+        case Reset(model, round_, runs, _, end):
+            said = f"RESET {model} round {round_}: {_runs(model, runs)}{_position(message)}"
             return said + (f", end: clock {_times(end[0])} floor {_times(end[1])}" if end else "")
         case Have(model, round_, times, cursor):
             return f"HAVE {model} round {round_}: cursor {cursor}, clock {_times(times)}"
+        case Wait(model, round_, sources):
+            return f"WAIT {model} round {round_}: {_list(map(_source, sources))}"
         case FoldMessage(model, lists):
             return f"FOLD {model}: {' '.join(_times(dict(TIME.iter_unpack(x))) for x in lists)}"
         case PaceMessage(eager):
@@ -541,6 +557,12 @@ def _shown(message):
             assert_never(message)
 
 
+def _position(message):
+    said = f"cursor {message.cursor}"
+    said += f" of transfer {message.transfer - WALL}" if message.transfer else ""
+    return said + (f", {message.left} left" if message.left else "")
+
+
 def _reply(node_id, reply):
     clocks = [f"{model} {_times(times or {})}" for model, times in reply.clocks.items()]
     return " ".join([f"{_node(node_id)} in life {reply.life}", *clocks])
@@ -561,6 +583,8 @@ def _clock(clock):
     if clock.floor:
         said += f", floor {_times(clock.floor)}"
     said += f", {_count(clock.members, 'member')}, {_count(clock.size, 'update')}"
+    if clock.resume:
+        said += f", resume transfer {clock.resume.number - WALL} at {clock.resume.cursor}"
     return said + (", again" if clock.again else "") + (", whole" if clock.whole else "")
 
 

@@ -115,6 +115,20 @@ def node_line(status: StatusFields) -> str:
     return f"{_label(status)} ({status['node']})  {', '.join(parts)}"
 
 
+def transfer_line(status: StatusFields) -> str:
+    """Return how far the catch-ups of this node and of its peers have come, or "" without any."""
+    if (transfer := status.get("transfer")) is None:  # older daemons do not report it
+        return ""
+    parts = []
+    if transfer["to_receive"]:
+        total = transfer["here"] + transfer["to_receive"]
+        share = f"{transfer['here'] * 100 // total} %"
+        parts.append(f"{transfer['here']:,} of about {total:,} updates are here ({share})")
+    if transfer["to_send"]:
+        parts.append(f"{counted(transfer['to_send'], 'update')} to send")
+    return "; ".join(parts)
+
+
 def facts_line(status: StatusFields) -> str:
     """Return the numbers of members and keys, and the uptime."""
     up = format_duration(status["uptime_s"])
@@ -159,6 +173,8 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
     if not status.get("caught_up", True):
         missing = f"not caught up since the start: {status['catch_up']['missing']}"
         yield status.get("standing", "behind"), missing
+    elif transfer := transfer_line(status):
+        yield "transfer", transfer
 
     # How many deleted and expired keys are remembered, and for which members.
     deleted = status["deleted"]

@@ -2,17 +2,22 @@
 
 import math
 import os
+import sys
 import time
+from typing import cast
 
 from scuttled.api.patterns import is_pattern, split_at_equals
+from scuttled.api.status import StatusFields
 from scuttled.cli import output
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import command, option
 from scuttled.client.client import TIMEOUT_S, Client
 from scuttled.errors import ScuttledError, TimedOut, Unavailable, UsageError
+from scuttled.util.backoff import Backoff
 from scuttled.util.units import format_duration
 
 _RETRY_S = 0.05  # there is no notification when a socket appears, so it is polled
+_PROGRESS_S = 0.5  # between two updates of the progress
 _GRACE_S = 1.0  # extra time for the daemon to report a timeout, and what is missing
 
 
@@ -34,7 +39,8 @@ def wait(
 
     There is no time limit unless --timeout (or SCUTTLED_TIMEOUT) is given. Here it applies to the
     whole command, and the exit code is 75 when it expires. If the daemon restarts, `wait` waits for
-    it. Only with --up may it be missing at the start.
+    it. Only with --up may it be missing at the start. On a terminal, --synced shows how far a
+    catch-up has come.
 
     Examples:
         scuttled wait --up --timeout 10s
@@ -85,6 +91,8 @@ def _wait_with_retries(
                 may_retry = True
                 if settings.verbose:
                     output.say(f"scuttled: connected to {client.path}")
+                if "synced" in conditions and not settings.quiet and output.stderr_is_tty():
+                    _show_transfers(client, deadline)
                 if conditions and limit_s is None:
                     client.request("wait", wait_s=None, **conditions)
                 elif conditions:  # after a timeout, the daemon reports what is missing
@@ -106,3 +114,26 @@ def _wait_with_retries(
         if time.monotonic() >= deadline:
             raise TimedOut(last_error.message)
         time.sleep(_RETRY_S)
+
+
+def _show_transfers(client: Client, deadline: float) -> None:
+    """Keep a line on the terminal up to date, until this node has no catch-up left to show."""
+    from scuttled.cli.commands.running_daemon import transfer_line  # slow to import
+
+    shown = ""
+    pauses = Backoff(_RETRY_S, _PROGRESS_S)
+    try:
+        while time.monotonic() < deadline:
+            status = cast(StatusFields, client.request("status"))
+            line = transfer_line(status)
+            if not line and status.get("caught_up", True):
+                return
+            if line != shown:
+                sys.stderr.write(f"\r{line:<{len(shown)}}")
+                sys.stderr.flush()
+                shown = line
+            time.sleep(max(min(pauses.next_s(), deadline - time.monotonic()), 0))
+    finally:
+        if shown:
+            sys.stderr.write(f"\r{'':<{len(shown)}}\r")
+            sys.stderr.flush()

@@ -29,7 +29,7 @@ shows. It then covers the whole fold, so a member that lacked a part of it would
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from math import inf
@@ -86,7 +86,11 @@ class Progress:
 class Cleanup:
     """Collects the tombstones of one node, and folds its clocks."""
 
-    def __init__(self, queries: Queries, members: Membership) -> None:
+    def __init__(
+        self, queries: Queries, members: Membership, is_needed: Callable[[str], bool]
+    ) -> None:
+        """`is_needed` tells whether a snapshot of a model can only resume with its tombstones."""
+        self._is_needed = is_needed
         self._queries = queries
         self._members = members
         # Each node asks after a different delay. The others see the first query, and leave it to
@@ -177,9 +181,12 @@ class Cleanup:
     ) -> IsStable | None:
         """Return a function that checks whether all members cover a timestamp of a source.
 
-        Returns None while the session with a linked peer is not open. `agreed` is what all members
-        have on disk, or None if there are no others. The function is valid only at this moment.
+        Returns None while the session with a linked peer is not open, or a snapshot waits for its
+        next link. `agreed` is what all members have on disk, or None if there are no others. The
+        function is valid only at this moment.
         """
+        if self._is_needed(model.name):
+            return None
         clocks = [] if agreed is None else [Clock(agreed, model.folds)]
         for link in links:
             # A peer that accepts no updates would never confirm one.

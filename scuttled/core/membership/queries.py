@@ -13,20 +13,25 @@ each node a few small messages, and nothing while there are no queries. There ar
 * *Who is there?* A query with neither. When it is repeated, it names the `missing` members, and a
   node that has a working link with one of them vouches for it.
 
+The last kind takes no link that is quiet, where its answers would be stuck. And it takes a metered
+link only to look for a member that is not known to be down. Otherwise the neighbour answers for the
+node beyond that link.
+
 An answer was true when it was given, and is valid for one life of its node: in a later one, the
 node may have lost data. An answer may also be lost with a link, so an Inquiry asks again until the
 nodes have answered. (serf has queries of this kind; the way back is that of a convergecast.)
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from math import inf
 
 from scuttled.core.membership.membership import Membership
-from scuttled.core.protocol.link import QUIET_S, Link
+from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import (
     BEATS,
+    METERED,
     MISSING_MAX,
     QUERIES,
     Query,
@@ -70,6 +75,7 @@ class Queries:
         links: Mapping[NodeId, Link],
         incarnation: bytes,
         waiters: Subscribers,
+        is_down: Callable[[NodeId], bool],
     ) -> None:
         """`waiters` are woken when an answer arrives."""
         self.other_round_s = -inf  # when another node last began to ask who is there
@@ -78,6 +84,7 @@ class Queries:
         self._links = links
         self._incarnation = incarnation
         self._waiters = waiters
+        self._is_down = is_down
         self._count = 0
         # The open inquiries, by the numbers of their queries. Answers to others are ignored.
         self._inquiries: dict[int, Inquiry] = {}
@@ -89,13 +96,15 @@ class Queries:
 
     # --- asking ---
 
-    def ask(self, inquiry: "Inquiry", wait_ms: int, missing: tuple[NodeId, ...] = ()) -> None:
+    def ask(
+        self, inquiry: "Inquiry", wait_ms: int, now: Instant, missing: tuple[NodeId, ...] = ()
+    ) -> None:
         """Send a query to all nodes. Their answers are added to `inquiry`, until `forget`."""
         self._count += 1
         cut, digests = inquiry.cut, inquiry.digests
         query = Query(self._incarnation, self._count, wait_ms, cut, digests, missing)
         self._inquiries[self._count] = inquiry
-        self._forward(query, self._links.values())
+        self._forward(query, self._links.values(), now)
 
     def forget(self, inquiry: "Inquiry") -> None:
         """Ignore further answers to an inquiry."""
@@ -115,11 +124,20 @@ class Queries:
             if model in route.query.cut
         )
 
-    def _forward(self, query: Query, links: Iterable[Link]) -> None:
+    def _forward(self, query: Query, links: Iterable[Link], now: Instant) -> list[NodeId]:
+        """Send a query over these links. Returns the metered peers that are spared it."""
+        is_roll_call = not (query.cut or query.digests)
+        spared = []
         for link in links:
-            if link.supports(QUERIES):
-                # An earlier release ignores `missing`, or ends the link because of it.
-                link.send(query if link.supports(BEATS) else query._replace(missing=()))
+            if not link.supports(QUERIES) or (is_roll_call and link.is_quiet(now.mono_s)):
+                continue
+            if is_roll_call and is_metered_peer(link) and all(map(self._is_down, query.missing)):
+                spared.append(link.peer_id)
+            elif link.supports(BEATS) or link.supports(METERED):
+                link.send(query)
+            else:  # an earlier release ignores `missing`, or ends the link because of it
+                link.send(query._replace(missing=()))
+        return spared
 
     # --- messages from links ---
 
@@ -134,6 +152,7 @@ class Queries:
         elif inquiry := self._inquiries.get(message.number):
             inquiry.answers.update(message.answers)
             inquiry.vouched.update(message.vouched)
+            inquiry.answered.add(message.number)
             self._waiters.wake()
 
     def _receive_query(self, link: Link, query: Query, now: Instant) -> None:
@@ -146,7 +165,9 @@ class Queries:
         route = self._routes[key] = Route(link.peer_id, query, until_s)
         if len(self._routes) > ROUTES_MAX:
             del self._routes[next(iter(self._routes))]
-        self._forward(query, [other for other in self._links.values() if other is not link])
+        others = [other for other in self._links.values() if other is not link]
+        if spared := self._forward(query, others, now):
+            link.respond(Response(query.asker, query.number, dict.fromkeys(spared, Reply(0, {}))))
         if vouched := tuple(n for n in query.missing if self._is_heard(n, now)):
             link.respond(Response(query.asker, query.number, {}, vouched))
         if not self._answer(route) and len(self._deferred) < DEFERRED_MAX:
@@ -159,7 +180,7 @@ class Queries:
         link = self._links.get(node_id)
         if link is None or link.ended is not None or not link.supports(QUERIES):
             return False
-        return now.mono_s - link.received_at.mono_s < QUIET_S
+        return now.mono_s - link.received_at.mono_s < link.patience_s
 
     def clocks_advanced(self) -> None:
         """Answer the deferred queries whose cut is on disk now."""
@@ -201,6 +222,11 @@ class Queries:
         return True
 
 
+def is_metered_peer(link: Link) -> bool:
+    """Return whether it is the other end of a link that has a metered line."""
+    return link.is_metered and link.supports(METERED)
+
+
 class Inquiry:
     """A query of this node, repeated until all relevant nodes have answered. Close it after use."""
 
@@ -215,6 +241,7 @@ class Inquiry:
         self.digests = digests or {}
         self.answers: dict[NodeId, Reply] = {}
         self.vouched: set[NodeId] = set()  # alive according to a neighbour: see RollCall
+        self.answered: set[int] = set()  # the numbers of the queries that any node has answered
         self._queries = queries
         self._backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
         self._retry_s = -inf
@@ -232,7 +259,7 @@ class Inquiry:
         missing = self.missing(wanted)
         if missing and now.mono_s >= self._retry_s:
             wait_s = self._backoff.next_s()
-            self._queries.ask(self, round(wait_s * 1000))
+            self._queries.ask(self, round(wait_s * 1000), now)
             self._retry_s = now.mono_s + wait_s
         return missing
 
@@ -245,7 +272,7 @@ class RollCall(Inquiry):
         if missing and now.mono_s >= self._retry_s:
             # By the first query, which names no member, other nodes know that a round begins.
             named = () if self._retry_s == -inf else tuple(missing[:MISSING_MAX])
-            self._queries.ask(self, round(RETRY_FIRST_S * 1000), named)
+            self._queries.ask(self, round(RETRY_FIRST_S * 1000), now, named)
             self._retry_s = now.mono_s + RETRY_FIRST_S
         return missing
 

@@ -54,6 +54,7 @@ BACKGROUND = 0  # the number in ASK and TELL; the checks of `verify` count from 
 ALL_MODELS = "_"  # the model in a request for totals; its buckets are those of the models' names
 
 ROUND_S = 10.0
+METERED_ROUND_S = 3600.0  # on a metered link, also before the first round
 LINK_AGE_S = 5.0  # younger links are not compared: many of them end soon
 ANSWER_S = 30.0  # a round is given up if it has to wait for longer
 UNCURED_S = 60.0  # between comparisons of a model that repairs did not cure
@@ -145,6 +146,7 @@ class _Peer:
     round: Steps[None] | None = None
     awaits: Ask | str | None = None
     since_s: float = 0.0
+    began_s: float = -inf  # when the latest round began
     # The latest request of the peer, until it is answered.
     request: Ask | None = None
 
@@ -241,7 +243,11 @@ class SelfCheck:
                 and abs(link.heartbeat.skew_ms) <= max_skew_ms
             ):
                 peer = self._peer(link)
+                rested_s = now.mono_s - max(peer.began_s, link.began.mono_s)
+                if link.is_metered and rested_s < METERED_ROUND_S and not peer.progress:
+                    continue
                 if peer.round is None and peer.equal != self._versions:
+                    peer.began_s = now.mono_s
                     peer.round = self._compare_models(peer)
                     self._resume(peer)
 

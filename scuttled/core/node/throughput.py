@@ -126,7 +126,7 @@ class ThroughputMeter:
             types: dict[str, list[Session]] = {}
             if link.sends and link.exchange.eager:  # a lazy link leaves updates to others
                 for session in link.exchange.sessions.values():
-                    if not session.model.is_system:
+                    if not (session.model.is_system or session.sender.waits):
                         types.setdefault(session.model.data_type, []).append(session)
             for name, sessions in types.items():
                 per_s = self._measure_link(samples, name, sessions, now.mono_s)

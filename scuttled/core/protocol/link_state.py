@@ -3,9 +3,11 @@
 from collections.abc import Callable
 from enum import Enum, auto
 
+from scuttled.core.protocol.codec import Frames
 from scuttled.core.protocol.handshake import DONE
 from scuttled.core.protocol.host import End
 from scuttled.core.protocol.messages import Hello
+from scuttled.core.protocol.progress import FIRST_WINDOW_BYTES, Window
 from scuttled.core.replica.update import Instant, NodeId
 
 
@@ -42,6 +44,11 @@ class LinkState:
         # Updates go out, and come in. A node can be configured to do only one of the two.
         self.sends = True
         self.receives = True
+        # True if either end has a metered line, and both know what that asks for: rare heartbeats
+        # and checks, compression, and no updates that the peer gets from elsewhere.
+        self.is_metered = False
+        self.window = Window(FIRST_WINDOW_BYTES)
+        self.frames = Frames()  # those that arrive
         # When data last arrived.
         self.received_at = now
         # When an update was last sent or received, or a session started (monotonic).

@@ -22,6 +22,7 @@ from typing import Annotated, NamedTuple
 from scuttled.core.protocol import fields
 from scuttled.core.protocol.fields import RATE_MAX, integer, lenient, rate, sized
 from scuttled.core.replica.fingerprint import BUCKETS
+from scuttled.core.replica.sources import SOURCES_MAX
 from scuttled.core.replica.update import NodeId, Run, Source
 
 # Oldest and newest version of the protocol that this release speaks.
@@ -41,6 +42,9 @@ LAZY = "lazy"  # knows PACE
 JOINS = "joins"  # joins a RESET with its own state instead of replacing that, and knows FOLD
 TOTALS = "totals"  # knows the requests of node/self_check
 BEATS = "beats"  # knows BEAT, and sends something every second to a peer that knows it, too
+RESUMES = "resumes"  # knows transfers, WAIT, and what METERED asks for
+ZLIB = "zlib"  # knows PACKED
+METERED = "metered"  # the sender pays for each byte: see `Link.is_metered`
 
 
 class Code(IntEnum):
@@ -129,6 +133,13 @@ class Proof(NamedTuple):
     signature: Annotated[bytes, sized(64)]
 
 
+class Resume(NamedTuple):
+    """How far a transfer has come: see `transfers`."""
+
+    number: int
+    cursor: int
+
+
 class ClockMessage(NamedTuple):
     """Starts or restarts the session of a model, with what the sender has."""
 
@@ -151,6 +162,8 @@ class ClockMessage(NamedTuple):
     folded: Times = {}  # noqa: RUF012
     # `Folds.summary` of the sender. The session opens once the receiver has these folds, too.
     folds: tuple[Source, ...] = ()
+    # The transfer that an earlier link or round has begun. Only for peers with the feature RESUMES.
+    resume: Resume | None = None
 
 
 class FoldMessage(NamedTuple):
@@ -176,6 +189,9 @@ class Delta(NamedTuple):
     cursor: int  # position in the sender's log, below which all was sent or known
     commit: Times | None
     hurry: bool = False  # a writer waits until this is saved: acknowledge it at once
+    # These two are only for peers with the feature RESUMES.
+    transfer: int = 0  # its number, or 0 if this round has had no backlog
+    left: int = 0  # updates that wait behind this frame, if the line is narrow; else 0
 
     def split(self, size: int) -> "list[Delta]":
         """Return DELTAs of at most `size` updates, which together have the effect of this one.
@@ -193,7 +209,8 @@ class Delta(NamedTuple):
                     count = len(chunk)
                 parts[-1].append((source, chunk))
         last = self._replace(runs=parts.pop())
-        return [*(Delta(self.model, self.round, runs, 0, None) for runs in parts), last]
+        first = self._replace(cursor=0, commit=None, hurry=False)
+        return [*(first._replace(runs=runs) for runs in parts), last]
 
 
 class Bounds(NamedTuple):
@@ -215,6 +232,8 @@ class Reset(NamedTuple):
     runs: Annotated[list[Run], fields.runs]
     cursor: int
     end: Bounds | None  # in the last part
+    transfer: int = 0  # these two as in a DELTA
+    left: int = 0
 
 
 class Have(NamedTuple):
@@ -228,6 +247,17 @@ class Have(NamedTuple):
     round: int
     times: Times
     cursor: int
+
+
+class Wait(NamedTuple):
+    """Asks to put off the updates of these sources, because another link delivers them.
+
+    It pauses a snapshot altogether. Without sources, it ends the wait. See `exchange`.
+    """
+
+    model: str
+    round: int
+    sources: Annotated[tuple[Source, ...], SOURCES_MAX]  # a fold stands for its list
 
 
 class PaceMessage(NamedTuple):
@@ -364,6 +394,7 @@ Message = (
     | Delta
     | Reset
     | Have
+    | Wait
     | PaceMessage
     | Ping
     | Pong

@@ -1,4 +1,4 @@
-"""Progress of one session: what is on the way to the peer, and what to acknowledge to it."""
+"""Progress of a link: how much its line carries, what is on the way, and what to acknowledge."""
 
 from collections import deque
 from math import inf
@@ -9,9 +9,62 @@ from scuttled.core.protocol.messages import Have
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import Source
 
+# --- how much the line carries ---
+
+# Bytes in flight, before compression: at most, at least, and on a new link.
+WINDOW_BYTES = 512 << 10
+WINDOW_BYTES_MIN = 4 << 10
+FIRST_WINDOW_BYTES = 16 << 10
+WINDOW_FRAMES = 4  # a frame takes this share of the window
+QUEUE_S = 0.75  # for which data may wait in the buffers of the line
+SLOW_BYTES_PER_S = 1_000_000  # zlib is about fifty times as fast
+
+
+class Window:
+    """How much each session of a link may have in flight.
+
+    Data in the buffers of a socket or a router can't be taken back. It delays heartbeats and new
+    updates, and is lost when the link breaks. So the window holds what the line carries in one
+    round trip and QUEUE_S, as in TCP Vegas. A PING follows a full window, and its PONG shows how
+    long that took. On a fast line, the first one opens the window completely.
+    """
+
+    def __init__(self, first_bytes: float = inf) -> None:
+        self.bytes = int(min(first_bytes, WINDOW_BYTES))
+        self.base_rtt_s = 0.0  # the shortest round trip so far; 0 before the first
+        # True if the link carries less than SLOW_BYTES_PER_S, if only because it is distant.
+        self.is_slow = False
+        # True if it is slow, and data has had to wait for the line.
+        self.is_narrow = False
+        self.was_filled = False  # the line has delivered at least half a window at once
+
+    @property
+    def is_open(self) -> bool:
+        """True if the window has its full size."""
+        return self.bytes >= WINDOW_BYTES
+
+    @property
+    def frame_bytes(self) -> int:
+        return self.bytes // WINDOW_FRAMES
+
+    def measure(self, unread_bytes: int, rtt_s: float) -> None:
+        """Adapt to a round trip that began with `unread_bytes` in flight."""
+        rtt_s = max(rtt_s, 1e-6)
+        self.base_rtt_s = min(self.base_rtt_s or inf, rtt_s)
+        if 2 * unread_bytes >= self.bytes:
+            self.was_filled = True
+            bytes_per_s = unread_bytes / rtt_s
+            wanted = int(bytes_per_s * (self.base_rtt_s + QUEUE_S))
+            # One late answer may be due to a lost packet, or to a peer that was stopped.
+            self.bytes = min(max(wanted, self.bytes // 2, WINDOW_BYTES_MIN), WINDOW_BYTES)
+            self.is_slow = bytes_per_s < SLOW_BYTES_PER_S
+            self.is_narrow = self.is_slow and rtt_s - self.base_rtt_s > QUEUE_S / 3
+        elif not self.was_filled:
+            self.is_slow = self.bytes / self.base_rtt_s < SLOW_BYTES_PER_S
+
+
 # --- what is on the way to the peer ---
 
-WINDOW_BYTES = 512 << 10  # in flight at most
 # The sender pauses once something was in flight for this long, plus two round trips.
 STALL_S = 0.25
 # Frames that are remembered separately until they are acknowledged.
@@ -37,14 +90,16 @@ class Flight:
     little that was overwritten meanwhile. Its backlog is only a cursor.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, window: Window) -> None:
+        self.window = window
         # Seconds in flight after which the sender pauses: STALL_S and two round trips, once known.
         self.stall_s = STALL_S
         # In the order of cursors and times, which TCP keeps. The peer has read the first `_read`.
         self._frames: deque[SentFrame] = deque()
         self._read = 0
-        self._unread_bytes = 0
-        self.arrived = 0  # number of updates that the peer has acknowledged
+        self.unread_bytes = 0
+        self.arrived = 0  # number of updates in DELTAs that the peer has acknowledged
+        self.is_acknowledged = False  # the peer has acknowledged any frame on this link
         # Start of the current send backlog (monotonic); infinite if there is none.
         self.backlog_since_s = inf
 
@@ -52,11 +107,11 @@ class Flight:
         """Forget everything in flight, because the session restarts."""
         self.backlog_since_s = inf
         self._frames.clear()
-        self._read = self._unread_bytes = 0
+        self._read = self.unread_bytes = 0
 
     def add(self, start: int, cursor: int, size: int, now_s: float, updates: int) -> None:
         """Record a frame of `size` bytes that moved the cursor from `start` to `cursor`."""
-        self._unread_bytes += size
+        self.unread_bytes += size
         if len(self._frames) >= FLIGHT_MAX:
             # Merge it with the last one. Both count as acknowledged when the later one is.
             last = self._frames.pop()
@@ -73,16 +128,17 @@ class Flight:
         while self._frames and self._frames[0].cursor <= cursor:
             frame = self._frames.popleft()
             self.arrived += frame.updates
+            self.is_acknowledged = True
             if self._read:
                 self._read -= 1
             else:
-                self._unread_bytes -= frame.size
+                self.unread_bytes -= frame.size
 
     def delivered(self, before_s: float, rtt_s: float = 0.0) -> None:
         """Note that the peer has read what was sent before `before_s` (monotonic)."""
         self.stall_s = STALL_S + 2 * rtt_s
         while self.in_flight and self._frames[self._read].sent_s <= before_s:
-            self._unread_bytes -= self._frames[self._read].size
+            self.unread_bytes -= self._frames[self._read].size
             self._read += 1
 
     def bounds(self) -> dict[str, tuple[int, int]]:
@@ -92,7 +148,7 @@ class Flight:
         """
         return {
             "frames under way": (len(self._frames), FLIGHT_MAX),
-            "bytes under way": (self._unread_bytes, WINDOW_BYTES + FRAME_BYTES_MAX),
+            "bytes under way": (self.unread_bytes, WINDOW_BYTES + FRAME_BYTES_MAX),
         }
 
     @property
@@ -103,7 +159,7 @@ class Flight:
     def paused(self, now_s: float) -> bool:
         """Return whether too much is in flight to send more. A HAVE or a PONG ends the pause."""
         return self._read < len(self._frames) and (
-            self._unread_bytes >= WINDOW_BYTES
+            self.unread_bytes >= self.window.bytes
             or now_s - self._frames[self._read].sent_s > self.stall_s
         )
 

@@ -22,6 +22,12 @@ on disk was sent, and so was the successor of each hole. If the link drops befor
 receiver keeps the entries but its clock does not cover them. A key that is overwritten during every
 write to the disk holds up the commits of its model until there is a pause.
 
+*Resuming.* A backlog or a snapshot is a transfer, which the next link continues (see `transfers`).
+
+*Waiting.* The peer may get the same backlog over another link, and name its sources in a WAIT. On
+a narrow line the cursor then stops at their first update, until the peer's clock covers it. A
+second cursor (`_beside`) goes on, and sends the updates of all other sources early.
+
 *Acknowledgement.* HAVE names the last DELTA that is on disk at the peer, by its cursor. `progress`
 explains how this paces the sender.
 """
@@ -29,13 +35,24 @@ explains how this paces the sender.
 from collections.abc import Iterable
 from enum import Enum, auto
 
-from scuttled.core.protocol.messages import Bounds, ClockMessage, Delta, FoldMessage, Have, Reset
-from scuttled.core.protocol.progress import Flight
+from scuttled.core.protocol.messages import (
+    Bounds,
+    ClockMessage,
+    Delta,
+    FoldMessage,
+    Have,
+    Reset,
+    Resume,
+    Wait,
+)
+from scuttled.core.protocol.progress import Flight, Window
+from scuttled.core.protocol.transfers import Outgoing
 from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.sources import SOURCES_MAX, check_sources
 from scuttled.core.replica.update import (
     STAMP_BYTES,
+    TIMESTAMP_MAX,
     Instant,
     Source,
     Stamp,
@@ -64,8 +81,17 @@ class Sending(Enum):
 class Sender:
     """What the peer has of one model, and what it gets next. Acknowledged <= cursor <= log end."""
 
-    def __init__(self, model: Scuttlebutt, *, peer_joins: bool) -> None:
+    def __init__(
+        self,
+        model: Scuttlebutt,
+        window: Window,
+        transfers: dict[str, Outgoing] | None,
+        *,
+        peer_joins: bool,
+    ) -> None:
+        """`transfers` outlast the link. They are None if the peer can't resume one."""
         self.model = model
+        self._transfers = transfers
         self._peer_joins = peer_joins
         self.mode = Sending.NOTHING
         # Round of the peer's latest CLOCK. Our DELTAs carry it.
@@ -92,7 +118,18 @@ class Sender:
         self._considered = model.log.storage.on_disk
         # True if the peer asked for everything, whatever its clock covers (repair).
         self.is_repair = False
-        self.flight = Flight()
+        self.flight = Flight(window)
+        # Where the peer's CLOCK asks to go on, until the first frame of the round is chosen.
+        self._resume: Resume | None = None
+        # The transfer of this round, once it has one, and the `left` of its last frame.
+        self._transfer: Outgoing | None = None
+        self.left = 0
+        # The sources of the peer's WAIT, as a clock that covers all their updates.
+        self._elsewhere: Clock | None = None
+        # True if the cursor has stopped at such an update. The updates of other sources below
+        # `_beside` were sent early.
+        self.waits = False
+        self._beside = 0
 
     def start_round(self, message: ClockMessage) -> None:
         """Forget what was sent, and start again from the peer's CLOCK."""
@@ -107,6 +144,10 @@ class Sender:
         self._checked_to = self.cursor
         self._skips = []
         self.flight.clear()
+        self._resume = None if message.whole else message.resume
+        self._transfer = self._elsewhere = None
+        self.left = self._beside = 0
+        self.waits = False
 
     def hold_commits(self) -> None:
         """Do not commit the clock on disk until everything that the log has now was sent."""
@@ -118,6 +159,12 @@ class Sender:
         self.mode = Sending.SNAPSHOT
         self.theirs = Clock(folds=self.model.folds)
         self._skips = []
+
+    def end_snapshot(self) -> None:
+        """Forget the transfer of a snapshot, because the peer no longer needs one."""
+        transfers, name = self._transfers or {}, self.model.name
+        if name in transfers and transfers[name].is_snapshot:
+            del transfers[name]
 
     def note_folds(self, names: Iterable[Source]) -> None:
         """Record that the peer has these folds, and apply all known folds to its clocks."""
@@ -147,6 +194,8 @@ class Sender:
         log = self.model.log
         visible = log.visible
         may_commit = visible == log.end or self._considered is not log.storage.on_disk
+        if self.waits:
+            return self.mode is Sending.DELTAS and self._beside < visible
         if self.mode is Sending.DELTAS:
             return self.cursor < visible or (
                 may_commit and self.committed < self.model.clock.revision
@@ -182,18 +231,25 @@ class Sender:
         start = self.cursor
         # Peers do not see updates that are not on disk yet (I5).
         stop = model.log.visible
+        is_snapshot = self.mode is Sending.SNAPSHOT
+        has_resumed = self._resume is not None and self._resume_transfer(is_snapshot=is_snapshot)
         # Half of the frame goes to the updates that have waited longest, half to the newest ones,
         # and what these leave goes to the waiting ones again. So no update starves, and a watcher
         # at a peer far behind still sees current changes.
         size = self._take(runs, stop, bytes_max // 2)
-        if self.cursor < stop and size:
+        if self.waits:
+            size += self._take_beside(runs, stop, bytes_max - size)
+        elif self.cursor < stop and size:
             size += self._take_newest(runs, stop, bytes_max // 2)
             size += self._take(runs, stop, bytes_max - size)
         self.flight.note_sent(now.mono_s, left=self.cursor < stop)
-        if runs:
-            updates = sum(map(len, runs.values())) if self.mode is Sending.DELTAS else 0
-            self.flight.add(start, self.cursor, size, now.mono_s, updates)
-        if self.mode is Sending.SNAPSHOT:
+        updates = sum(map(len, runs.values()))
+        # What the peer has received earlier may not be on its disk, so it acknowledges that, too.
+        if runs or has_resumed:
+            self.flight.add(start, self.cursor, size, now.mono_s, 0 if is_snapshot else updates)
+        had_left = self.left
+        number = self._note_frame(updates, stop, now, is_snapshot=is_snapshot)
+        if is_snapshot:
             end = None
             if not runs:
                 clock = self._clock_sent(stop)
@@ -205,24 +261,61 @@ class Sender:
                 times, floor = clock.copy_times(), model.floor.copy_times()
                 end = Bounds(self.for_peer(times), self.for_peer(floor))
                 self.mode = Sending.NOTHING
-            return Reset(model.name, self._their_round, [*runs.items()], self.cursor, end)
+            return Reset(
+                model.name, self._their_round, [*runs.items()], self.cursor, end, number, self.left
+            )
         commit = None
         # One frame can't hold a huge record and a long commit.
         if size <= bytes_max and (clock := self._clock_sent(stop)) is not None:
             self.is_repair = False
             commit = self._next_commit(clock)
-        if not runs and not commit:
+        if not (runs or commit or has_resumed or (had_left and not self.left)):
             return None
         # The frame holds some of the updates that a writer is waiting for.
         hurry = bool(runs) and start < model.urgent_to
-        return Delta(model.name, self._their_round, [*runs.items()], self.cursor, commit, hurry)
+        return Delta(
+            model.name, self._their_round, [*runs.items()], self.cursor, commit, hurry,
+            number, self.left,
+        )  # fmt: skip
+
+    def _resume_transfer(self, *, is_snapshot: bool) -> bool:
+        """Move the cursor to where the peer's CLOCK has asked. Returns False if that is invalid."""
+        resume, self._resume = self._resume, None
+        transfer = (self._transfers or {}).get(self.model.name)
+        if resume is None or transfer is None:
+            return False
+        if not transfer.continues(resume, self.model.log, is_snapshot=is_snapshot):
+            return False
+        self._transfer = transfer
+        self.cursor = max(self.cursor, resume.cursor)
+        return True
+
+    def _note_frame(self, updates: int, stop: int, now: Instant, *, is_snapshot: bool) -> int:
+        """Record the next frame in its transfer, and set `left`. Returns the transfer's number."""
+        log = self.model.log
+        has_backlog = self.cursor < stop
+        if self._transfer is None:
+            if self._transfers is None or not (has_backlog or is_snapshot):
+                return 0
+            # The wall clock makes the number differ from those of a state that was set back.
+            last = self._transfers.get(self.model.name)
+            number = max(now.wall_ms, last.number + 1 if last else 1)
+            self._transfer = Outgoing(number, log, is_snapshot=is_snapshot)
+            self._transfers[self.model.name] = self._transfer
+        transfer = self._transfer
+        transfer.sent_to = max(transfer.sent_to, self.cursor)
+        transfer.carried = transfer.carried + updates if has_backlog else 0
+        is_counted = has_backlog and self.flight.window.is_narrow
+        self.left = log.count_between(self.cursor, stop) if is_counted else 0
+        return transfer.number
 
     def skip_known(self) -> None:
         """Move the cursor past entries that the peer reports to have. Nothing is sent.
 
         Used on lazy links, where the peer gets most updates from elsewhere.
         """
-        if self.mode is Sending.DELTAS:
+        # If the peer was told of a backlog, `next_delta` has to tell it that there is none left.
+        if self.mode is Sending.DELTAS and not self.left:
             stop = self.model.log.visible
             self._take({}, stop, 0)
             clock = self.model.clock
@@ -235,12 +328,15 @@ class Sender:
     def _take(self, runs: Runs, stop: int, budget: int) -> int:
         """Move the cursor on towards `stop`, add what the peer lacks to `runs`, return its size.
 
-        Ends at an update that exceeds `budget`, and after SCAN_ENTRIES_MAX entries. The first
-        update of a frame is taken however large it is, unless `budget` is 0.
+        Ends at an update that exceeds `budget` or has to wait, and after SCAN_ENTRIES_MAX entries.
+        The first update of a frame is taken however large it is, unless `budget` is 0.
         """
         log = self.model.log
         skips = self._skips
         theirs = self.theirs
+        may_wait = self.mode is Sending.DELTAS and self.flight.window.is_narrow
+        elsewhere = self._elsewhere if may_wait else None
+        self.waits = False
         size = scanned = 0
         while self.cursor < stop and scanned < SCAN_ENTRIES_MAX:
             # Skips are ascending, so the one that the cursor has reached is the first.
@@ -266,12 +362,41 @@ class Sender:
                     known[source] = stamp(theirs[source])
                 if record is not None and record[:STAMP_BYTES] > known[source]:
                     cost = len(record) + RECORD_OVERHEAD
+                    if elsewhere is not None and elsewhere[source]:
+                        self.cursor, self.waits = position, True
+                        return size
                     if size + cost > budget and (runs or not budget):
                         self.cursor = position
                         return size
                     size += cost
                     runs.setdefault(source, []).append(record)
             self.cursor = piece.next
+        return size
+
+    def _take_beside(self, runs: Runs, stop: int, budget: int) -> int:
+        """Add updates beyond the cursor that need not wait to `runs`, and return their size.
+
+        They are sent again when the cursor gets there, unless the peer's clock covers them by then.
+        """
+        assert self._elsewhere is not None
+        start = max(self._beside, self.cursor)
+        piece = self.model.log.piece(start, stop)
+        known = self.theirs.stamps(piece.sources)
+        wanted = {source for source in known if not self._elsewhere[source]}
+        self._beside = piece.next
+        size = 0
+        for position, record, source in zip(
+            piece.positions, piece.records, piece.sources, strict=True
+        ):
+            if source in wanted and record is not None and record[:STAMP_BYTES] > known[source]:
+                if any(low <= position < high for low, high in self._skips):
+                    continue
+                cost = len(record) + RECORD_OVERHEAD
+                if size + cost > budget and runs:
+                    self._beside = position
+                    break
+                size += cost
+                runs.setdefault(source, []).append(record)
         return size
 
     def _take_newest(self, runs: Runs, stop: int, budget: int) -> int:
@@ -374,6 +499,13 @@ class Sender:
         if message.round == self._their_round:
             self.flight.acknowledged(message.cursor)
 
+    def receive_wait(self, message: Wait) -> None:
+        """Put off the updates of the sources that the peer names, and no others."""
+        if message.round == self._their_round:
+            times = dict.fromkeys(message.sources, TIMESTAMP_MAX)
+            self._elsewhere = Clock(times, self.model.folds) if times else None
+            self.waits = self.mode is Sending.SNAPSHOT and bool(times)
+
     def merge_peer_clock(self, times: dict[Source, int]) -> None:
         """Merge `times`, which the peer reported as covered, into what is known of it.
 
@@ -384,6 +516,7 @@ class Sender:
         # A peer that gets everything is sent even the updates that it reports to have.
         if not self.sends_all:
             self.theirs.merge(times.items())
+            self.waits = self.waits and not times  # the cursor may pass now
 
     def bounds(self) -> dict[str, tuple[int, int]]:
         """Return the current and the maximum size of everything that is held (I7)."""

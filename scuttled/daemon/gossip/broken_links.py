@@ -2,7 +2,7 @@
 
 Such a link is up most of the time, so no other check notices it. The usual cause is a path that
 drops large packets: the handshake passes, the first large update does not, and the link is closed
-after SILENCE_S.
+because it is silent.
 
 A link that ends right after its handshake, for any reason, is *brief*. It counts as a failed dial,
 whichever end has dialled: otherwise each end would redial at once, many times a second.
@@ -14,7 +14,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from scuttled.core.notices import Problem
-from scuttled.core.protocol.link import ORDERLY_CODES, SILENCE_S, Link
+from scuttled.core.protocol.link import ORDERLY_CODES, Link
 from scuttled.core.replica.update import Instant, NodeId
 from scuttled.errors import ConfigError
 from scuttled.util.address import parse_address
@@ -68,7 +68,7 @@ class BrokenLinks:
         times = last.times + 1 if last is not None and now.mono_s - last.last_s < FORGET_S else 1
         name = link.peer.name
         hint = f"on {name}: scuttled doctor"
-        if now.mono_s - link.began.mono_s >= SILENCE_S:
+        if link.may_lose_large_packets:
             host = name
             with suppress(ConfigError):
                 host = parse_address(link.ends.remote).host

@@ -58,7 +58,7 @@ def test_an_earlier_release_is_not_sent_the_missing_members(asker, is_earlier, c
     first, last = lines = [Line(one, other) for one, other in pairwise(nodes)]
     settle(lines)
     queries = nodes[asker].queries
-    queries.ask(Inquiry(queries), 1000, missing=(node_id(9),))
+    queries.ask(Inquiry(queries), 1000, at(0), missing=(node_id(9),))
     first.pass_on(0)
     last.data_to_send(0)
     kind, *fields = msgpack.unpackb(last.in_flight[0][4:])

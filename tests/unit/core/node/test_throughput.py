@@ -5,6 +5,7 @@ from support.scenes import a_node, at, linked
 
 from scuttled.core.node.throughput import ACK_GAP_MAX_S, ThroughputMeter
 from scuttled.core.protocol.link import SILENCE_S
+from scuttled.core.protocol.messages import ZLIB
 
 STEP_S = 0.05
 ENTRY = "x" * 100
@@ -19,6 +20,9 @@ class SlowLink:
         self.nodes = [a_node(1), a_node(2)]
         for node in self.nodes:
             node.create("m", "log")
+        hello = self.nodes[1].hello(at(0))  # without compression, an entry has a known size
+        features = tuple(name for name in hello.features if name != ZLIB)
+        self.nodes[1].hello = lambda now: hello._replace(features=features)
         self.line = linked(*self.nodes)
         self.meters = [ThroughputMeter(node) for node in self.nodes]
         for meter in self.meters:
@@ -56,8 +60,10 @@ class SlowLink:
             for link in self.line.links:
                 link.next_timer(now)
                 link.tick(now)
-            if len(self.line.in_flight[0]) < 16_384:  # what the stream takes
-                self.line.in_flight[0] += self.line.links[0].data_to_send(now)
+            while len(self.line.in_flight[0]) < 16_384:  # what the stream takes
+                if not (data := self.line.links[0].data_to_send(now)):
+                    break
+                self.line.in_flight[0] += data
             most = self.bytes_per_s * STEP_S
             credit = min(credit + most, max(most, 1.0))
             passed = min(int(credit), len(self.line.in_flight[0]))
@@ -103,6 +109,7 @@ def test_writers_slow_down_to_what_a_narrow_link_carries():
 def test_a_peer_that_catches_up_slows_no_writer_below_half_its_link():
     link = SlowLink(100 * ENTRY_BYTES)
     link.append(5_000)
+    link.meters[0] = ThroughputMeter(link.nodes[0])  # these were written long ago
     link.run(40, 20)
     assert link.is_behind
     assert not link.flow.limited

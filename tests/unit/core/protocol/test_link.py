@@ -46,6 +46,7 @@ from scuttled.core.protocol.messages import (
     Ping,
     Pong,
 )
+from scuttled.core.protocol.progress import WINDOW_BYTES
 from scuttled.core.replica import sources
 from scuttled.core.replica.update import Instant, stamp
 from scuttled.errors import RemoteProtocolError
@@ -259,6 +260,7 @@ def test_two_large_models_take_turns():
     one = a_node(1)
     models = [one.model_to_write(name, "map") for name in ("a", "b")]
     link = linked(one).links[0]
+    link.window.bytes = WINDOW_BYTES
     for model in models:
         for n in range(3000):
             put(model, f"k{n}", "x" * 50)

@@ -16,6 +16,7 @@ from scuttled.core.membership import membership
 from scuttled.core.membership.addresses import Addresses
 from scuttled.core.protocol.host import End
 from scuttled.core.protocol.messages import NEEDED, WANTED, Code
+from scuttled.core.protocol.transfers import TransferTable
 from scuttled.core.replica.update import NodeId
 from scuttled.daemon.gossip import overlay
 from scuttled.daemon.gossip.broken_links import BrokenLinks
@@ -38,7 +39,7 @@ def numbers(node_ids):
 class Choice(Neighbours):
     """What a node chooses that has made-up members and links. Numbers stand for nodes."""
 
-    def __init__(self, members, *, links=LINKS):
+    def __init__(self, members, *, links=LINKS, metered=False):
         self.now_s = 0.0
         self.is_in_need = False  # peers with enough links can be asked for one
         machine = SimpleNamespace(rng=random.Random(1), now=lambda: at(self.now_s))
@@ -46,7 +47,11 @@ class Choice(Neighbours):
         dialer = SimpleNamespace(targets=targets, redial_full_peers=lambda: self.is_in_need)
         dialer.broken_links = BrokenLinks({})
         known = SimpleNamespace(lapsed=lambda wall_ms: {})
-        super().__init__(SimpleNamespace(links={}, members=known), machine, dialer, links=links)
+        settings = SimpleNamespace(metered=metered)
+        node = SimpleNamespace(
+            links={}, members=known, settings=settings, transfers=TransferTable()
+        )
+        super().__init__(node, machine, dialer, links=links)
         self.dead = {node_id(n): False for n in range(1, members + 1)}
         self.linked = {}
         self.closed = []

@@ -1,0 +1,148 @@
+"""Transfers: lets a catch-up continue on the next link to the same peer.
+
+Only a commit moves a clock (I3), so a clock says nothing about a catch-up that is half done. But
+the sender's cursor does: the peer has every entry below it. Positions in a log are never reused,
+so that stays true after the link has ended.
+
+    sender                                      receiver
+    Outgoing(number 7)  -- DELTA 7, cursor 900 ->   Incoming(number 7, cursor 900)
+                           (the link breaks)
+                        <- CLOCK, resume 7 at 900
+    reads on from 900   -- DELTA 7, cursor 1400 ->
+
+A sender numbers a transfer when it first has a backlog, or begins a snapshot. Each end keeps its
+half in memory for as long as both daemons run. If the halves do not match, the sender begins a
+transfer with another number, from the start of its log. That costs bytes, and never data.
+
+A snapshot has one more condition. The receiver has gathered values that may be deleted before it
+returns, so it needs the tombstones that were written since. The sender does not collect for HOLD_S
+after the link has ended. If it has collected one that was not sent, the transfer starts again.
+
+docs/internals/protocol.md has the argument that clocks stay truthful.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from weakref import ref
+
+from scuttled.core.protocol.messages import Hello, Resume
+from scuttled.core.replica.arrival_log import ArrivalLog
+from scuttled.core.replica.scuttlebutt import Scuttlebutt
+from scuttled.core.replica.update import NodeId
+
+HOLD_S = 600.0  # for which a snapshot without a link keeps its model from collecting tombstones
+PEERS_MAX = 512  # without a link, whose transfers are kept; beyond that, the oldest are forgotten
+
+
+class Outgoing:
+    """The sender's half of a transfer."""
+
+    def __init__(self, number: int, log: ArrivalLog, *, is_snapshot: bool) -> None:
+        self.number = number
+        self.is_snapshot = is_snapshot
+        # The highest cursor that a frame has carried. A peer that names a higher one has received
+        # it from a state that this machine was set back from.
+        self.sent_to = 0
+        self.carried = 0  # updates sent since the peer last had everything
+        self._log = ref(log)
+        # Tombstones below this position had replaced their values before the first frame was sent.
+        self._began_at = log.end
+
+    def continues(self, resume: Resume, log: ArrivalLog, *, is_snapshot: bool) -> bool:
+        """Return whether sending may go on from where the peer asks."""
+        is_same = (resume.number, is_snapshot) == (self.number, self.is_snapshot)
+        if not (is_same and self._log() is log and resume.cursor <= self.sent_to):
+            return False
+        return not is_snapshot or log.forgotten < max(resume.cursor, self._began_at)
+
+
+class Incoming:
+    """The receiver's half of a transfer."""
+
+    def __init__(self, number: int, model: Scuttlebutt, staging: Scuttlebutt | None) -> None:
+        self.number = number
+        # Every entry below this position of the sender's log has arrived, and none was refused.
+        self.cursor = 0
+        # Where these entries are: the gathered part of a snapshot, or None for the model itself.
+        self.staging = staging
+        self.carried = 0  # updates received since the last commit
+        self._log = ref(model.log)
+        self._joins = model.joins
+
+    def belongs_to(self, model: Scuttlebutt | None) -> bool:
+        """Return False if the model was replaced or joined since, which may remove entries."""
+        return model is not None and self._log() is model.log and self._joins == model.joins
+
+
+@dataclass(slots=True)
+class Transfers:
+    """The transfers with one run of one peer, by model. The sessions of its link update them."""
+
+    incarnation: bytes
+    outgoing: dict[str, Outgoing] = field(default_factory=dict)
+    incoming: dict[str, Incoming] = field(default_factory=dict)
+    linked_s: float = 0.0  # when the peer was last seen linked (monotonic)
+
+
+class TransferTable:
+    """The transfers of one node with all its peers."""
+
+    def __init__(self) -> None:
+        self._peers: dict[NodeId, Transfers] = {}  # the one that linked last comes last
+        self._now_s = 0.0
+
+    def with_peer(self, peer: Hello, now_s: float) -> Transfers:
+        """Return the transfers for a new link."""
+        transfers = self._peers.pop(peer.node_id, None)
+        if transfers is None or transfers.incarnation != peer.incarnation:
+            transfers = Transfers(peer.incarnation)
+        transfers.linked_s = now_s
+        self._peers[peer.node_id] = transfers
+        return transfers
+
+    def clear(self) -> None:
+        """Start all transfers again. The caller closes the links."""
+        self._peers.clear()
+
+    def unfinished(self, node_id: NodeId) -> int:
+        """Return how many updates the transfers with a peer that are not complete have carried."""
+        if (transfers := self._peers.get(node_id)) is None:
+            return 0
+        sent = sum(transfer.carried for transfer in transfers.outgoing.values())
+        return sent + sum(transfer.carried for transfer in transfers.incoming.values())
+
+    def needs_tombstones(self, name: str) -> bool:
+        """Return whether collecting in a model may make a snapshot start again."""
+        return any(
+            (transfer := transfers.outgoing.get(name)) is not None
+            and transfer.is_snapshot
+            and self._now_s < transfers.linked_s + HOLD_S
+            for transfers in self._peers.values()
+        )
+
+    def maintain(
+        self, linked: Collection[NodeId], models: Mapping[str, Scuttlebutt], now_s: float
+    ) -> None:
+        """Free what can't be resumed, and bound the rest (I7). Call it about once a second.
+
+        Of the snapshots of a model that peers without a link have begun, the largest is kept.
+        """
+        self._now_s = now_s
+        largest: dict[str, tuple[int, Transfers]] = {}
+        for node_id, transfers in self._peers.items():
+            if node_id in linked:
+                transfers.linked_s = now_s
+            for name, transfer in list(transfers.incoming.items()):
+                if not transfer.belongs_to(models.get(name)):
+                    del transfers.incoming[name]
+                elif transfer.staging is not None and node_id not in linked:
+                    rivals = [(transfer.staging.log.live, transfers)]
+                    rivals += [largest[name]] if name in largest else []
+                    *smaller, largest[name] = sorted(rivals, key=lambda rival: rival[0])
+                    for _, other in smaller:
+                        del other.incoming[name]
+        unlinked = [node_id for node_id in self._peers if node_id not in linked]
+        for index, node_id in enumerate(reversed(unlinked)):
+            transfers = self._peers[node_id]
+            if index >= PEERS_MAX or not (transfers.outgoing or transfers.incoming):
+                del self._peers[node_id]
