@@ -560,6 +560,8 @@ def _shown(message):
 def _position(message):
     said = f"cursor {message.cursor}"
     said += f" of transfer {message.transfer - WALL}" if message.transfer else ""
+    if piece := message.piece:
+        said += f", bytes {piece.offset} to {piece.offset + len(piece.data)} of {piece.size}"
     return said + (f", {message.left} left" if message.left else "")
 
 

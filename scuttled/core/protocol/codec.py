@@ -63,8 +63,8 @@ _READERS = {kind: reader_for(message) for kind, message in _MESSAGES.items()}
 # The groups of fields at the end that are left out if they are empty, by their sizes, the last one
 # first. Older releases do not know them.
 _OPTIONAL_FIELDS: dict[type, tuple[int, ...]] = {
-    Hello: (1,), ClockMessage: (1, 4), Delta: (2,), Reset: (2,), Ping: (1,), Pong: (1,),
-    Query: (1,), Response: (1,),
+    Hello: (1,), ClockMessage: (1, 4), Delta: (1, 2), Reset: (1, 2), Ping: (1,),
+    Pong: (1,), Query: (1,), Response: (1,),
 }  # fmt: skip
 
 _pack = msgpack.Packer(autoreset=True).pack
@@ -154,11 +154,6 @@ class Frames:
             else:
                 yield decode(body)
         self.largest_bytes = max(self.largest_bytes, reader.buffered_bytes)
-
-    @property
-    def is_within_frame(self) -> bool:
-        """True if a part of the next frame has arrived."""
-        return self._reader.buffered_bytes > 0
 
     def _unpack(self, body: bytes) -> Iterator[Message]:
         """Yield the messages in a PACKED frame. It may expand to FRAME_BYTES_MAX (I7)."""

@@ -165,10 +165,10 @@ def _fields(factory: Any) -> Reader:
 def runs(value: object) -> list[Run]:
     if not isinstance(value, list) or len(value) % 2:
         raise unexpected(value, "a list of sources, each with its updates")
-    return list(zip(map(checked_source, value[::2]), map(_records, value[1::2]), strict=True))
+    return list(zip(map(checked_source, value[::2]), map(records, value[1::2]), strict=True))
 
 
-def _records(value: object) -> list[bytes]:
+def records(value: object) -> list[bytes]:
     if not isinstance(value, list):
         raise unexpected(value, "a list of updates")
     for record in value:

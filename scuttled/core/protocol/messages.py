@@ -23,7 +23,7 @@ from scuttled.core.protocol import fields
 from scuttled.core.protocol.fields import RATE_MAX, integer, lenient, rate, sized
 from scuttled.core.replica.fingerprint import BUCKETS
 from scuttled.core.replica.sources import SOURCES_MAX
-from scuttled.core.replica.update import NodeId, Run, Source
+from scuttled.core.replica.update import RECORD_BYTES_MAX, NodeId, Run, Source
 
 # Oldest and newest version of the protocol that this release speaks.
 PROTOCOL = (1, 1)
@@ -138,6 +138,19 @@ class Resume(NamedTuple):
 
     number: int
     cursor: int
+    offset: int = 0  # bytes that have arrived of the update at `cursor`
+
+
+class Piece(NamedTuple):
+    """A part of an update that is too large to cross a slow line at once.
+
+    The cursor of its frame stays at that update until the last piece.
+    """
+
+    source: Source
+    offset: int
+    size: Annotated[int, integer(RECORD_BYTES_MAX)]  # of the whole record
+    data: bytes
 
 
 class ClockMessage(NamedTuple):
@@ -189,9 +202,10 @@ class Delta(NamedTuple):
     cursor: int  # position in the sender's log, below which all was sent or known
     commit: Times | None
     hurry: bool = False  # a writer waits until this is saved: acknowledge it at once
-    # These two are only for peers with the feature RESUMES.
+    # These three are only for peers with the feature RESUMES.
     transfer: int = 0  # its number, or 0 if this round has had no backlog
     left: int = 0  # updates that wait behind this frame, if the line is narrow; else 0
+    piece: Piece | None = None
 
     def split(self, size: int) -> "list[Delta]":
         """Return DELTAs of at most `size` updates, which together have the effect of this one.
@@ -209,7 +223,7 @@ class Delta(NamedTuple):
                     count = len(chunk)
                 parts[-1].append((source, chunk))
         last = self._replace(runs=parts.pop())
-        first = self._replace(cursor=0, commit=None, hurry=False)
+        first = self._replace(cursor=0, commit=None, hurry=False, piece=None)
         return [*(first._replace(runs=runs) for runs in parts), last]
 
 
@@ -232,8 +246,9 @@ class Reset(NamedTuple):
     runs: Annotated[list[Run], fields.runs]
     cursor: int
     end: Bounds | None  # in the last part
-    transfer: int = 0  # these two as in a DELTA
+    transfer: int = 0  # these three as in a DELTA
     left: int = 0
+    piece: Piece | None = None
 
 
 class Have(NamedTuple):

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from enum import Enum, auto
+from math import inf
 
 from scuttled.core.protocol.receiver import Receiver
 
@@ -27,6 +28,8 @@ class Schedule:
     updates: Send = Send.UNPLANNED
     due_s: float = 0.0  # while DELAYED, when the delay ends (monotonic)
     waits_at: int = 0  # on a lazy link, the sender's cursor when the delay began
+    # No updates go out before this time (monotonic), so that another link gets a head start.
+    yields_until_s: float = -inf
     # A CLOCK has to be sent. With `repair_due`, both ends then send all that they hold.
     clock_due: bool = False
     repair_due: bool = False
@@ -37,6 +40,8 @@ class Schedule:
         self.updates, self.due_s = Send.DELAYED, due_s
 
     def tick(self, now_s: float) -> None:
+        if self.yields_until_s <= now_s:
+            self.yields_until_s = -inf
         if self.updates is Send.DELAYED and self.due_s <= now_s:
             self.updates = Send.NOW
 

@@ -32,6 +32,7 @@ second cursor (`_beside`) goes on, and sends the updates of all other sources ea
 explains how this paces the sender.
 """
 
+from bisect import insort
 from collections.abc import Iterable
 from enum import Enum, auto
 
@@ -41,13 +42,14 @@ from scuttled.core.protocol.messages import (
     Delta,
     FoldMessage,
     Have,
+    Piece,
     Reset,
     Resume,
     Wait,
 )
 from scuttled.core.protocol.progress import Flight, Window
 from scuttled.core.protocol.transfers import Outgoing
-from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES
+from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES, Entry
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.sources import SOURCES_MAX, check_sources
 from scuttled.core.replica.update import (
@@ -66,6 +68,8 @@ SKIPS_MAX = 256
 RECORD_OVERHEAD = 3
 # Log entries examined in one scan, so that other sessions and links are not delayed.
 SCAN_ENTRIES_MAX = 16_384
+# A smaller update is never sent in pieces, nor is one that fits into the window.
+PIECES_BYTES_MIN = 8 << 10
 
 Runs = dict[Source, list[bytes]]
 
@@ -108,6 +112,7 @@ class Sender:
         self._their_folds: set[Source] = set()
         # Stretches [start, stop) not to send: ascending, disjoint, above the cursor, maybe empty.
         self._skips: list[tuple[int, int]] = []
+        self._newest_to = 0  # the end of the last stretch that was sent early
         # Revision of our clock up to which the peer knows every entry.
         self.committed = 0
         # The clock on disk is committed only when the cursor has reached `_needed_to`. Below that
@@ -130,6 +135,10 @@ class Sender:
         # `_beside` were sent early.
         self.waits = False
         self._beside = 0
+        # The large update at which `_take` has stopped, if any.
+        self._large: Entry | None = None
+        # The position of the update that is sent in pieces, and how many bytes of it the peer has.
+        self._pieces_at = self._pieces_sent = 0
 
     def start_round(self, message: ClockMessage) -> None:
         """Forget what was sent, and start again from the peer's CLOCK."""
@@ -146,7 +155,7 @@ class Sender:
         self.flight.clear()
         self._resume = None if message.whole else message.resume
         self._transfer = self._elsewhere = None
-        self.left = self._beside = 0
+        self.left = self._beside = self._pieces_sent = self._newest_to = 0
         self.waits = False
 
     def hold_commits(self) -> None:
@@ -232,26 +241,35 @@ class Sender:
         # Peers do not see updates that are not on disk yet (I5).
         stop = model.log.visible
         is_snapshot = self.mode is Sending.SNAPSHOT
-        has_resumed = self._resume is not None and self._resume_transfer(is_snapshot=is_snapshot)
+        # What the peer has received earlier may not be on its disk, so it acknowledges that, too.
+        needs_ack = self._resume is not None and self._resume_transfer(is_snapshot=is_snapshot)
         # Half of the frame goes to the updates that have waited longest, half to the newest ones,
         # and what these leave goes to the waiting ones again. So no update starves, and a watcher
         # at a peer far behind still sees current changes.
         size = self._take(runs, stop, bytes_max // 2)
+        piece = None
+        if self._pieces_sent and self._pieces_at != self.cursor:  # that update was superseded
+            self._pieces_sent, needs_ack = 0, True
         if self.waits:
             size += self._take_beside(runs, stop, bytes_max - size)
+        elif self._large is not None:
+            size += self._take_newest(runs, stop, bytes_max // 2)
+            piece = self._next_piece(self._large, bytes_max - size)
+            size += len(piece.data)
         elif self.cursor < stop and size:
             size += self._take_newest(runs, stop, bytes_max // 2)
             size += self._take(runs, stop, bytes_max - size)
         self.flight.note_sent(now.mono_s, left=self.cursor < stop)
-        updates = sum(map(len, runs.values()))
-        # What the peer has received earlier may not be on its disk, so it acknowledges that, too.
-        if runs or has_resumed:
-            self.flight.add(start, self.cursor, size, now.mono_s, 0 if is_snapshot else updates)
+        if runs or piece or needs_ack:
+            updates = 0 if is_snapshot else sum(map(len, runs.values()))
+            # Pieces are acknowledged with the frame that passes their update.
+            cursor = self.cursor + bool(piece and self._pieces_sent)
+            self.flight.add(start, cursor, size, now.mono_s, updates)
         had_left = self.left
-        number = self._note_frame(updates, stop, now, is_snapshot=is_snapshot)
+        number = self._note_frame(size, stop, now, is_needed=is_snapshot or piece is not None)
         if is_snapshot:
             end = None
-            if not runs:
+            if not (runs or piece):
                 clock = self._clock_sent(stop)
                 # An earlier release takes this clock for its own, so it needs the latest.
                 is_enough = clock is model.clock or self._peer_joins
@@ -262,20 +280,21 @@ class Sender:
                 end = Bounds(self.for_peer(times), self.for_peer(floor))
                 self.mode = Sending.NOTHING
             return Reset(
-                model.name, self._their_round, [*runs.items()], self.cursor, end, number, self.left
-            )
+                model.name, self._their_round, [*runs.items()], self.cursor, end,
+                number, self.left, piece,
+            )  # fmt: skip
         commit = None
         # One frame can't hold a huge record and a long commit.
         if size <= bytes_max and (clock := self._clock_sent(stop)) is not None:
             self.is_repair = False
             commit = self._next_commit(clock)
-        if not (runs or commit or has_resumed or (had_left and not self.left)):
+        if not (runs or piece or commit or needs_ack or (had_left and not self.left)):
             return None
         # The frame holds some of the updates that a writer is waiting for.
-        hurry = bool(runs) and start < model.urgent_to
+        hurry = bool(runs or piece) and start < model.urgent_to
         return Delta(
             model.name, self._their_round, [*runs.items()], self.cursor, commit, hurry,
-            number, self.left,
+            number, self.left, piece,
         )  # fmt: skip
 
     def _resume_transfer(self, *, is_snapshot: bool) -> bool:
@@ -288,23 +307,35 @@ class Sender:
             return False
         self._transfer = transfer
         self.cursor = max(self.cursor, resume.cursor)
+        self._pieces_at, self._pieces_sent = resume.cursor, resume.offset
         return True
 
-    def _note_frame(self, updates: int, stop: int, now: Instant, *, is_snapshot: bool) -> int:
+    def _next_piece(self, entry: Entry, bytes_max: int) -> Piece:
+        """Return the next piece of the update at the cursor. The last one moves the cursor on."""
+        record, source = entry
+        offset = min(self._pieces_sent, len(record))
+        data = record[offset : offset + max(bytes_max, 1)]
+        self._pieces_at, self._pieces_sent = self.cursor, offset + len(data)
+        if self._pieces_sent == len(record):
+            self._pieces_sent = 0
+            self.cursor += 1
+        return Piece(source, offset, len(record), data)
+
+    def _note_frame(self, size: int, stop: int, now: Instant, *, is_needed: bool) -> int:
         """Record the next frame in its transfer, and set `left`. Returns the transfer's number."""
         log = self.model.log
         has_backlog = self.cursor < stop
         if self._transfer is None:
-            if self._transfers is None or not (has_backlog or is_snapshot):
+            if self._transfers is None or not (has_backlog or is_needed):
                 return 0
             # The wall clock makes the number differ from those of a state that was set back.
             last = self._transfers.get(self.model.name)
             number = max(now.wall_ms, last.number + 1 if last else 1)
-            self._transfer = Outgoing(number, log, is_snapshot=is_snapshot)
+            self._transfer = Outgoing(number, log, is_snapshot=self.mode is Sending.SNAPSHOT)
             self._transfers[self.model.name] = self._transfer
         transfer = self._transfer
         transfer.sent_to = max(transfer.sent_to, self.cursor)
-        transfer.carried = transfer.carried + updates if has_backlog else 0
+        transfer.carried = transfer.carried + size if has_backlog else 0
         is_counted = has_backlog and self.flight.window.is_narrow
         self.left = log.count_between(self.cursor, stop) if is_counted else 0
         return transfer.number
@@ -329,14 +360,15 @@ class Sender:
         """Move the cursor on towards `stop`, add what the peer lacks to `runs`, return its size.
 
         Ends at an update that exceeds `budget` or has to wait, and after SCAN_ENTRIES_MAX entries.
-        The first update of a frame is taken however large it is, unless `budget` is 0.
+        The first update of a frame is taken however large it is, unless `budget` is 0, or it is to
+        be sent in pieces: then it is left in `_large`.
         """
         log = self.model.log
         skips = self._skips
         theirs = self.theirs
         may_wait = self.mode is Sending.DELTAS and self.flight.window.is_narrow
         elsewhere = self._elsewhere if may_wait else None
-        self.waits = False
+        self.waits, self._large = False, None
         size = scanned = 0
         while self.cursor < stop and scanned < SCAN_ENTRIES_MAX:
             # Skips are ascending, so the one that the cursor has reached is the first.
@@ -365,13 +397,23 @@ class Sender:
                     if elsewhere is not None and elsewhere[source]:
                         self.cursor, self.waits = position, True
                         return size
-                    if size + cost > budget and (runs or not budget):
-                        self.cursor = position
-                        return size
+                    if size + cost > budget:
+                        if not runs and budget and self._needs_pieces(position, cost):
+                            self._large = Entry(record, source)
+                        if runs or not budget or self._large:
+                            self.cursor = position
+                            return size
                     size += cost
                     runs.setdefault(source, []).append(record)
             self.cursor = piece.next
         return size
+
+    def _needs_pieces(self, position: int, size: int) -> bool:
+        """Return whether the update at that position, which exceeds a frame, is sent in pieces."""
+        window = self.flight.window
+        is_large = not window.is_open and size > max(window.bytes, PIECES_BYTES_MIN)
+        has_begun = self._pieces_sent > 0 and position == self._pieces_at
+        return self._transfers is not None and (is_large or has_begun)
 
     def _take_beside(self, runs: Runs, stop: int, budget: int) -> int:
         """Add updates beyond the cursor that need not wait to `runs`, and return their size.
@@ -407,21 +449,22 @@ class Sender:
         sent early waits for the cursor.
         """
         log = self.model.log
-        # Updates from the peer are not sent back.
-        skipped_to = self._skips[-1][1] if self._skips else 0
-        start = max(self.cursor, log.tail.first, skipped_to)
-        if start >= stop or len(self._skips) >= SKIPS_MAX:
+        skips = self._skips
+        start = max(self.cursor + bool(self._large), log.tail.first, self._newest_to)
+        if start >= stop or len(skips) >= SKIPS_MAX:
             # A stretch that cannot be remembered would be sent twice.
             return 0
         piece = log.piece(start, stop)
         known = self.theirs.stamps(piece.sources)
+        # Updates from the peer are not sent back.
+        echoes = {n for low, high in skips for n in range(max(low, start), min(high, stop))}
         start = stop
         newest = []
         size = 0
         for position, record, source in zip(
             *map(reversed, (piece.positions, piece.records, piece.sources)), strict=True
         ):
-            if record is not None:
+            if record is not None and position not in echoes:
                 # Every record counts, even if the peer has it.
                 budget -= len(record) + RECORD_OVERHEAD
                 if budget < 0:
@@ -431,7 +474,11 @@ class Sender:
                     newest.append((record, source))
             start = position
         if start < stop:
-            self.skip(start, stop)
+            self._newest_to = stop
+            for low, high in [skip for skip in skips if skip[0] <= stop and start <= skip[1]]:
+                skips.remove((low, high))
+                start, stop = min(start, low), max(stop, high)
+            insort(skips, (start, stop))
         for record, source in reversed(newest):
             runs.setdefault(source, []).append(record)
         return size

@@ -13,6 +13,7 @@ so that stays true after the link has ended.
 A sender numbers a transfer when it first has a backlog, or begins a snapshot. Each end keeps its
 half in memory for as long as both daemons run. If the halves do not match, the sender begins a
 transfer with another number, from the start of its log. That costs bytes, and never data.
+An update that is larger than the window goes in pieces, so it need not fit into one link either.
 
 A snapshot has one more condition. The receiver has gathered values that may be deleted before it
 returns, so it needs the tombstones that were written since. The sender does not collect for HOLD_S
@@ -43,7 +44,7 @@ class Outgoing:
         # The highest cursor that a frame has carried. A peer that names a higher one has received
         # it from a state that this machine was set back from.
         self.sent_to = 0
-        self.carried = 0  # updates sent since the peer last had everything
+        self.carried = 0  # bytes sent since the peer last had everything
         self._log = ref(log)
         # Tombstones below this position had replaced their values before the first frame was sent.
         self._began_at = log.end
@@ -65,7 +66,10 @@ class Incoming:
         self.cursor = 0
         # Where these entries are: the gathered part of a snapshot, or None for the model itself.
         self.staging = staging
-        self.carried = 0  # updates received since the last commit
+        self.carried = 0  # bytes received since the last commit
+        # The pieces of a large update that have arrived, and its position in the sender's log.
+        self.pieces = bytearray()
+        self.pieces_at = 0
         self._log = ref(model.log)
         self._joins = model.joins
 
@@ -105,7 +109,7 @@ class TransferTable:
         self._peers.clear()
 
     def unfinished(self, node_id: NodeId) -> int:
-        """Return how many updates the transfers with a peer that are not complete have carried."""
+        """Return how many bytes the transfers with a peer that are not complete have carried."""
         if (transfers := self._peers.get(node_id)) is None:
             return 0
         sent = sum(transfer.carried for transfer in transfers.outgoing.values())
