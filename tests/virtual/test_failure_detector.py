@@ -1,5 +1,7 @@
 """Which machines whole daemons mark as down, and how soon."""
 
+import random
+
 import pytest
 from support.fleet import ONLY_CONFIGURED
 from support.virtual_fleet import VirtualFleet
@@ -224,6 +226,23 @@ def test_a_link_that_loses_large_packets_is_a_problem_at_both_ends_until_they_pa
     b.wait("--key", "large")
     fleet.time.sleep(1)
     assert link_problems(a) == link_problems(b) == []
+
+
+@pytest.mark.parametrize("end", ["sender", "receiver"])
+def test_links_that_are_reset_before_an_update_arrives_do_not_blame_the_mtu(fleet, end):
+    a, b = line(fleet, "a", "b")
+    fleet.network.route(a.address, b.address).bytes_per_s = 200
+    a.set_many({"large": random.Random(1).randbytes(7000).hex()})
+
+    async def cut():
+        fleet.network.cut_all(b.address)
+
+    for _ in range(5):
+        fleet.time.sleep(11)
+        fleet.time.do(cut)
+    fleet.time.sleep(0.1)
+    (problem,) = link_problems(a if end == "sender" else b)
+    assert "MTU" not in problem["hint"]
 
 
 def test_links_that_break_are_no_problem_while_updates_get_through(fleet):

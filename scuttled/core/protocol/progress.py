@@ -79,6 +79,7 @@ class SentFrame(NamedTuple):
     sent_s: float
     size: int
     updates: int
+    number: int  # counts the frames of the session
 
 
 class Flight:
@@ -98,6 +99,8 @@ class Flight:
         self._frames: deque[SentFrame] = deque()
         self._read = 0
         self.unread_bytes = 0
+        # The numbers of the last frame, and of the last one before a PING.
+        self._added = self._asked = 0
         self.arrived = 0  # number of updates in DELTAs that the peer has acknowledged
         self.is_acknowledged = False  # the peer has acknowledged any frame on this link
         # Start of the current send backlog (monotonic); infinite if there is none.
@@ -121,7 +124,8 @@ class Flight:
                 self._read -= 1
             else:
                 size += last.size
-        self._frames.append(SentFrame(start, cursor, now_s, size, updates))
+        self._added += 1
+        self._frames.append(SentFrame(start, cursor, now_s, size, updates, self._added))
 
     def acknowledged(self, cursor: int) -> None:
         """Remove what was sent up to `cursor`: the peer has it on disk."""
@@ -134,10 +138,14 @@ class Flight:
             else:
                 self.unread_bytes -= frame.size
 
-    def delivered(self, before_s: float, rtt_s: float = 0.0) -> None:
-        """Note that the peer has read what was sent before `before_s` (monotonic)."""
+    def note_ping(self) -> None:
+        """Note that a PING follows the frames that were sent so far."""
+        self._asked = self._added
+
+    def delivered(self, rtt_s: float = 0.0) -> None:
+        """Note that the peer has read what was sent before the last PING."""
         self.stall_s = STALL_S + 2 * rtt_s
-        while self.in_flight and self._frames[self._read].sent_s <= before_s:
+        while self.in_flight and self._frames[self._read].number <= self._asked:
             self.unread_bytes -= self._frames[self._read].size
             self._read += 1
 

@@ -1,10 +1,14 @@
 """The failure detector: which nodes are down, and how this is published."""
 
+from collections import deque
+
+import pytest
 from support.scenes import WALL, NodeNetwork, a_node, mark_down, node_id
 
 from scuttled.core.membership.failure_detector import SILENT_S, MemberState
 from scuttled.core.membership.membership import Verdict
-from scuttled.core.protocol.messages import Code
+from scuttled.core.protocol.codec import encode
+from scuttled.core.protocol.messages import Beat, Code
 
 
 class Cluster(NodeNetwork):
@@ -160,3 +164,42 @@ def test_a_node_that_stays_down_keeps_its_verdict_in_later_rounds():
     cluster.run(6)
     assert cluster.down(0) == [1, 3]
     assert cluster.nodes[0].members.verdicts[node_id(3)] == verdict
+
+
+class Edge(Cluster):
+    """Node 3 is linked with 0 and 2, and 2 hears of 0 through 1. The link from 0 to 3 stalls."""
+
+    def __init__(self):
+        super().__init__(4, (0, 1), (1, 2), (3, 0), (3, 2))
+        self.stalled, self.full = self.lines.pop((3, 0)), self.lines.pop((3, 2))
+        self.late = deque()
+        self.ever_down = set()
+
+    def run_late(self, seconds, delay_s):
+        """What node 2 sends to node 3 takes `delay_s`, behind other data that keeps arriving."""
+        for _ in range(seconds * 4):
+            self.run(0.25)
+            for line in (self.stalled, self.full):
+                line.links[0].beat()
+                line.pass_on(0, now=self.now)
+            self.full.data_to_send(1, self.now)
+            self.late.append(self.full.in_flight[1])
+            is_due = len(self.late) > delay_s * 4
+            self.full.in_flight[1] = encode(Beat()) + (self.late.popleft() if is_due else b"")
+            self.full.deliver(1, self.now)
+            self.ever_down.update(*map(self.down, range(4)))
+
+
+@pytest.mark.parametrize("delay_s", [0, 1, 2, 2.5, 3, 5])
+def test_a_node_with_a_full_line_declares_no_live_member_dead(delay_s):
+    cluster = Edge()
+    cluster.run_late(9, delay_s)
+    assert cluster.ever_down == set()
+
+
+def test_a_node_with_a_full_line_finds_a_death_once_its_answers_arrive():
+    cluster = Edge()
+    cluster.stopped |= {cluster.nodes[number] for number in (0, 1, 2)}  # they run no rounds
+    cluster.cut((0, 1))
+    cluster.run_late(12, 4)
+    assert cluster.down(3) == [0]

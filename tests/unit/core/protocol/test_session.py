@@ -124,7 +124,8 @@ def test_the_largest_record_and_the_longest_commit_fit_in_a_frame():
     while a.sender.behind:
         for delta in deliver(a, b):
             assert len(codec.encode(delta)) <= codec.FRAME_BYTES_MAX
-        a.sender.flight.delivered(NOW.mono_s)
+        a.sender.flight.note_ping()
+        a.sender.flight.delivered()
     assert (two.clock, two.count) == (one.clock, 3)
     for message in (b.start_round(), Have("m", 1, two.clock.copy_times(), 1)):
         assert len(codec.encode(message)) <= codec.FRAME_BYTES_MAX
@@ -196,7 +197,8 @@ def test_a_sender_pauses_when_nothing_is_acknowledged_for_long():
     assert can_send(a, at(progress.STALL_S))
     assert not can_send(a, at(progress.STALL_S + 0.01))
     assert a.sender.flight.stall_at() == progress.STALL_S
-    a.sender.flight.delivered(0.0)
+    a.sender.flight.note_ping()
+    a.sender.flight.delivered()
     assert can_send(a, at(9.0))
 
 
@@ -207,7 +209,8 @@ def test_a_bounded_number_of_deltas_under_way_is_remembered(monkeypatch):
     for n in range(30):
         put(one, f"k{n}")
         deliver(a, b)
-        a.sender.flight.delivered(NOW.mono_s)
+        a.sender.flight.note_ping()
+        a.sender.flight.delivered()
     assert all(size <= most for size, most in a.bounds().values())
     a.sender.receive_have(b.receiver.receipts.next(b.receiver.round))
     assert a.lag == 0
