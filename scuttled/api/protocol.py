@@ -145,10 +145,10 @@ class Conversation:
     If `receive` raises, the connection must be closed.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, greeting: Fields = GREETING) -> None:
         self.daemon: Fields = {}
         """The daemon's description of itself (node, name, version, ...); {} before it arrives."""
-        self.outgoing = bytearray(encode({"id": _HELLO, "op": "hello", **GREETING}))
+        self.outgoing = bytearray(encode({"id": _HELLO, "op": "hello", **greeting}))
         """Data that is not sent yet. The caller deletes from it what it has sent. It must send all
         of it, or close the connection."""
         self.keep_alives = 0

@@ -124,6 +124,8 @@ def undo(
     if asks:
         settings.check_can_ask("undo", yes=yes)
     with settings.connect() as client:
+        if not dry_run:
+            settings.await_state(client)
         plan = make_plan(client, model, patterns, to, mode)
         if not plan.steps:
             _explain_nothing(settings, client, plan, patterns[0], to)

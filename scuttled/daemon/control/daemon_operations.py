@@ -59,9 +59,16 @@ def model_rows(node: Node) -> list[ModelRow]:
 
 
 @control_operation(writes=NOTHING)
-def hello(context: Context, *, protocol: Any, client: str = "", keep_alive: bool = False) -> Answer:
+def hello(
+    context: Context,
+    *,
+    protocol: Any,
+    client: str = "",
+    keep_alive: bool = False,
+    shared: bool = False,
+) -> Answer:
     """Agree on a version of the protocol. Must be the first request of a connection. `protocol` has
-    the oldest and newest version that the client supports. The server reads `keep_alive`."""
+    the oldest and newest version that the client supports. The server reads the flags."""
     if not isinstance(protocol, list) or [type(version) for version in protocol] != [int, int]:
         raise UsageError(f"invalid protocol {protocol!r:.60} in hello: expected [oldest, newest]")
     node = context.node
