@@ -8,11 +8,17 @@ work. Older ones are *archived*: packed into a few bytes, without sessions.
 An archived model is active again as soon as a user writes to it or a peer announces it. A node that
 still holds its keys announces it like any other model, and so receives the drop.
 
-What a node has dropped before its first link is *shed* then. Such a model no longer exists for
-users and peers. Its log is kept, so that the cursors of watchers never mean another update.
+A name may have different types on two nodes, which then can't share it. Dropping one of the two
+models repairs that. The node archives it as soon as its peers of the same type have the drop, and
+links again with the others. An archived model *gives way* if a peer announces another type. That
+takes two steps, because an announcement does not show a drop: two dropped models would swap types.
+
+A model that has given way is *shed*, as are those that were dropped before the first link.
+It no longer exists for users and peers. Its log is kept, so that the cursors of watchers never mean
+another update.
 """
 
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Iterable, Iterator, Mapping
 from weakref import WeakValueDictionary
 
@@ -30,6 +36,7 @@ MODELS_MAX = 1024  # for users' models; dropped ones do not count
 DROPS_ACTIVE = 100
 # Peers may exceed MODELS_MAX up to here: a dropped model looks live until its CLEAR arrives.
 ACTIVE_MAX = 2 * MODELS_MAX
+TURNS_MAX = 3  # how often one drop may make a node link again, in one run
 ARCHIVED_BYTES = 150  # memory that an archived model takes, besides its name and packed state
 
 
@@ -105,6 +112,7 @@ class Catalog:
         self.active: dict[str, Scuttlebutt] = {}
         self.archived = Archive(author)
         self.shed = Archive(author)
+        self._turns = Counter[tuple[str, str, int]]()  # see `take_turn_to_give_way`
         # For lookups only: iterating over it gets slower with each drop.
         self.all: Mapping[str, Scuttlebutt] = ChainMap(self.active, self.archived)  # type: ignore[arg-type]
 
@@ -133,6 +141,30 @@ class Catalog:
         dropped = [m for m in self.active.values() if isinstance(m, Slots) and m.cleared]
         dropped.sort(key=_last_write, reverse=True)
         return dropped[DROPS_ACTIVE:]
+
+    def take_turn_to_give_way(self, model: Slots) -> bool:
+        """Return whether a dropped model may be archived for a clash of types, and count that.
+
+        Peers of earlier releases never give way. Two of them, with drops of two types, would make
+        this node change its type and its links for ever.
+        """
+        drop = (model.name, model.data_type, _last_write(model))
+        self._turns[drop] += 1
+        return self._turns[drop] <= TURNS_MAX
+
+    def give_way(self, name: str, data_type: str) -> bool:
+        """Shed the archived model of that name if it has another type. Return whether it had.
+
+        Raises DataError if `data_type` is not known, and Refused if there is no room.
+        """
+        model = self.archived.get(name)
+        if model is None or model.data_type == data_type:
+            return False
+        make_model(name, data_type, model.author)  # raises the error
+        self.check_active()
+        self.archived.remove(name)
+        self.shed.add(model)
+        return True
 
     def forget_saved(self) -> None:
         """Record that storage has lost the inactive models. Each is saved if it becomes active."""
