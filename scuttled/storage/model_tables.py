@@ -179,6 +179,8 @@ class ModelTables:
             self._insert_with_sources(
                 table, [(self._number, s, time, time_crc(time, s, self._name)) for s, time in times]
             )
+        if batch.replace:  # it has all folds; a model of another type has other ones
+            self._db.execute(f"DELETE FROM folds WHERE model = {self._number}")
         for index, fold in batch.folds:
             self._db.execute(
                 "INSERT OR IGNORE INTO folds(model, list, crc, name) VALUES(?, ?, ?, ?)",

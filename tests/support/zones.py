@@ -14,5 +14,5 @@ def instance(address, port=80, *, tags=(), is_answer=True, meta=()):
 def zone_of(services, *, knows=True):
     """Return the zone of a node that has these tuples of instances, by name."""
     directory = SimpleNamespace(update=lambda _: None, instances=lambda n: services.get(n, ()))
-    node = SimpleNamespace(services=directory, knows_services=lambda _: knows)
+    node = SimpleNamespace(services=directory, knows_services=lambda *_: knows)
     return Zone("scuttled.internal", node, random.Random(1).shuffle)

@@ -148,8 +148,6 @@ class Zone:
         labels = asked.labels
         if labels[-len(self._labels) :] != self._labels:
             return _Reply(Rcode.REFUSED)
-        if not self._node.knows_services(now):
-            return _Reply(Rcode.SERVFAIL)
         services = self._node.services
         services.update(now)
         name = self._packed.get(labels)
@@ -160,6 +158,8 @@ class Zone:
                 if len(self._packed) >= NAMES_MAX:
                     self._packed.clear()
                 self._packed[labels] = name
+        if not self._node.knows_services(now, name.service):
+            return _Reply(Rcode.SERVFAIL)
         if name.aliases and asked.kind not in name.by_type:
             return self._follow(name, asked, now, own_ip)
         return name.by_type.get(asked.kind, name.otherwise)
@@ -218,7 +218,7 @@ class Zone:
         instances = self._node.services.instances(service)
         named = [each for each in instances if not tag or tag in map(_lower, each.tags)]
         if not named:
-            return unknown
+            return unknown._replace(service=service)
         name = self._pack([each for each in named if each.is_answer], zone, has_hosts=has_hosts)
         return name._replace(service=service, source=instances)
 

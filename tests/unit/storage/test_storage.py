@@ -240,6 +240,21 @@ def test_a_new_life_is_in_the_identity_file_before_it_is_in_the_database(tmp_pat
     assert opened(tmp_path).identity().life == 2
 
 
+def test_a_model_that_is_replaced_by_another_type_leaves_no_folds(tmp_path):
+    storage, node = started(tmp_path)
+    old = node.model_to_write("m", "map")
+    old.commit([(source(9, life), TICKS) for life in range(1, 10)])
+    old.fold(old.clock.copy_times())
+    old.drop(1)
+    node.accepted(old)
+    storage.save(node)
+    node._archive(old)
+    node.model_for_peer("m", "counter")
+    storage.save(node)
+    (saved,) = [each for each in storage.load() if each.name == "m"]
+    assert (saved.data_type, saved.folds) == ("counter", [])
+
+
 def test_folds_are_saved_in_order_and_replace_the_rows_of_their_sources(tmp_path):
     storage, node = started(tmp_path)
     model = default(node)

@@ -4,6 +4,7 @@ import pytest
 from support.control_caller import NodeCaller
 from support.scenes import NOW
 
+from scuttled.core.protocol.handshake import Refusal
 from scuttled.daemon.control.requests import Request
 from scuttled.daemon.control.watch import Watch
 from scuttled.errors import NotPermitted
@@ -30,6 +31,18 @@ def operations(watch):
     while watch.has_unread(NOW):
         rows += watch.part(NOW).rows
     return [row.op for row in rows]
+
+
+def test_an_unknown_type_of_a_peer_leaves_the_model_in_the_archive(caller):
+    archive(caller)
+    with pytest.raises(Refusal, match="unknown data type"):
+        caller.node.model_for_peer("old", "theirs")
+    assert "old" in caller.node.catalog.archived
+
+
+def test_one_drop_gives_way_only_a_few_times(caller):
+    catalog, model = caller.node.catalog, caller.node.model("old")
+    assert [catalog.take_turn_to_give_way(model) for _ in range(4)] == [True, True, True, False]
 
 
 def test_a_user_who_may_only_read_cannot_write_by_a_call(caller):
