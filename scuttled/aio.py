@@ -187,7 +187,7 @@ class SharedConnection(Connection):
     """A connection that the tasks of one event loop share."""
 
     def __init__(self, sock: socket, path: str, waiting: AsyncioWaiting | TrioWaiting) -> None:
-        super().__init__(sock, path)
+        super().__init__(sock, path, {**GREETING, "shared": True})
         self._waiting = waiting
         # An event for each request with waiting tasks, by its number. Several may read one stream.
         # The task that awaits the socket, and receives for all of them, is not included.
@@ -303,7 +303,8 @@ class Client:
     The methods are those of the blocking client, but with `await`. Each event loop has its own
     connection. It is opened on first use or by `async with`, and again if it was lost or has as
     many streams and waiting requests as the daemon allows. A request that is cancelled may
-    still have been carried out. Cancelling does not affect other requests.
+    still have been carried out, unless the daemon held it. Cancelling does not affect other
+    requests.
     """
 
     def __init__(
@@ -403,7 +404,7 @@ class Client:
         Many keys are deleted in batches. After an error, earlier batches remain deleted.
         """
         answers = [await self.request("del", model=model, keys=part) for part in in_parts(keys)]
-        return sum(answer["count"] for answer in answers)
+        return sum(written(answer)["count"] for answer in answers)
 
     async def keys(self, pattern: str = "", *, model: str = "default") -> list[str]:
         """Return the matching keys, sorted. `svc/` is a prefix, `db?/*` a glob, and "" all keys."""

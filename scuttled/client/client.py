@@ -296,7 +296,8 @@ class Client:
         """
         requests = (("del", {"model": model, "keys": part}) for part in verbs.in_parts(keys))
         with self._locked_connection():
-            return sum(reply["count"] for reply in self.pipeline(requests, window=BATCHES))
+            replies = self.pipeline(requests, window=BATCHES)
+            return sum(verbs.written(reply)["count"] for reply in replies)
 
     def keys(self, pattern: str = "", *, model: str = "default") -> list[str]:
         """Return the matching keys, sorted. `svc/` is a prefix, `db?/*` a glob, and "" all keys."""

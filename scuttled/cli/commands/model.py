@@ -63,7 +63,11 @@ def create(
     """
     times_s = {"ttl_ms": ttl, "keep_ms": keep}
     options = {name: int(time_s * 1000) for name, time_s in times_s.items() if time_s}
-    is_new = settings.request("model_create", model=name, type=kind, **options)["created"]
+    fields: dict[str, Any] = {"model": name, "type": kind, **options, **settings.ready_fields}
+    answer = settings.request("model_create", **fields)
+    if warning := answer.get("warning"):
+        output.say(f"scuttled: {warning}")
+    is_new = answer["created"]
     message = f"{kind} {name} {'created' if is_new else 'already exists'}"
     settings.done(message, model=name, type=kind, created=is_new)
 
@@ -116,11 +120,18 @@ def drop(
     To reset a counter, add its negated sum instead: scuttled -m NAME call add -42. After a drop, a
     node that has added at the same time brings its whole share of the sum back.
 
+    If other nodes have a model of that name with another type, they keep it, and this node then
+    receives it.
+
     Examples:
         scuttled model create scratch --type map && scuttled model drop scratch --yes
     """
     settings.check_can_ask(f"drop model {name}", yes=yes)
-    if settings.request("model_info", model=name)["type"] == "counter":
+    with settings.connect() as client:
+        if all(row["name"] != name for row in client.request("model_list")["models"]):
+            settings.await_state(client)  # the cluster may have it
+        data_type = client.request("model_info", model=name)["type"]
+    if data_type == "counter":
         message = "a drop does not reset a counter that is in use: add its negated sum instead"
         settings.say(f"scuttled: {message}")
     if not yes:

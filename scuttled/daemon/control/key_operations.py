@@ -13,7 +13,7 @@ from scuttled.api.watching import split_cursor
 from scuttled.core.models.events import ANY_SOURCE, Events, Listener, check_name, read_cursor
 from scuttled.core.models.map import Map, key_slot, loss_warning
 from scuttled.core.models.payload import check_value
-from scuttled.core.models.registry import MODELS, dump_value
+from scuttled.core.models.registry import MODELS, dump_value, make_model
 from scuttled.core.node.catalog import is_dropped
 from scuttled.core.node.node import DEFAULT_MODEL, Node
 from scuttled.core.replica.change import (
@@ -27,12 +27,12 @@ from scuttled.core.replica.change import (
     parse,
     slot_of,
 )
+from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
 from scuttled.core.replica.update import TICKS_PER_MS, Instant, source_text, timestamp_of
 from scuttled.daemon.control.bulk_load import MODES, STEP_ENTRIES, Bulk
 from scuttled.daemon.control.operation import (
     NOTHING,
-    UNPACED,
     Answer,
     Context,
     Event,
@@ -433,7 +433,7 @@ class EventStream(Stream):
     a `live` row that carries the initial cursor.
 
     Every row contains the cursor after it. Cursors grow with the number of sources, and a part has
-    fewer rows then.
+    fewer rows then. The model need not exist: a listener claims no name.
     """
 
     events = (Event.SAVED,)  # it reports only what is on disk
@@ -441,28 +441,49 @@ class EventStream(Stream):
     def __init__(
         self,
         node: Node,
-        model: Events,
+        name: str,
         names: Sequence[str],
         *,
         after: str | None,
         live: bool = False,
     ) -> None:
+        """Raises Refused if the model has another type, and DataError for an invalid name."""
+        self.node = node
+        self._names = names
+        # The model that the node has under that name. Without one, `model` is an empty stand-in.
+        self._found: Scuttlebutt | None = None
+        self.model = model = self._look_up(name)
         if after is None:
             clock = {**model.clock.copy_times(), ANY_SOURCE: model.now_ms() * TICKS_PER_MS}
         else:
             clock = read_cursor(after)
-        self.node = node
-        self.model = model
         self._listener = Listener(model, names, clock)
         self._initial_rows: list[ChangeRow] = []
         if live:
             self._initial_rows.append(live_row(self._listener.cursor()))
 
+    def _look_up(self, name: str) -> Events:
+        _check_events_name(name)
+        self._found = self.node.catalog.all.get(name)
+        if self._found is not None and self._found.data_type != Events.data_type:
+            self.node.create(name, Events.data_type)  # raises the error
+        model = self._found
+        if model is None:
+            model = make_model(name, Events.data_type, self.node.author)
+        assert isinstance(model, Events)
+        return model
+
+    def _is_outdated(self) -> bool:
+        return self.node.catalog.all.get(self.model.name) is not self._found
+
     def has_unread(self, now: Instant) -> bool:
-        return bool(self._initial_rows) or self._listener.has_unread()
+        return bool(self._initial_rows) or self._is_outdated() or self._listener.has_unread()
 
     def part(self, now: Instant) -> Part:
         """Return the next events. The part is empty if all that were scanned have other names."""
+        if self._is_outdated():
+            self.model = self._look_up(self.model.name)
+            self._listener = Listener(self.model, self._names, self._listener.heard)
         listener = self._listener
         rows = self._initial_rows
         self._initial_rows = []
@@ -507,18 +528,16 @@ def emit(
     node.capacity.check(model, len(payload))
     existing = node.models.get(model)
     created = {"created": True} if existing is None or is_dropped(existing) else {}
-    events = _events_model(node, model)
+    _check_events_name(model)
+    node.create(model, Events.data_type)
+    events = node.models[model]
+    assert isinstance(events, Events)
     entry = events.put(name, kind_number, payload)
     node.accepted(events)
     return Answer({"entry": entry, **created}, (events, events.log.end))
 
 
-def _on_writes(node: Node, fields: Fields) -> str:
-    """Classify `on` as a write if it creates its model."""
-    return NOTHING if str(fields.get("model", EVENTS_MODEL)) in node.catalog.all else UNPACED
-
-
-@control_operation(writes=_on_writes)
+@control_operation(writes=NOTHING)
 def on(
     context: Context,
     *,
@@ -532,8 +551,7 @@ def on(
         raise UsageError(f"{len(names)} names, at most {PATTERNS_MAX}")
     for name in names:
         check_name(name)
-    node = context.node
-    return EventStream(node, _events_model(node, model), names, after=after, live=cursor_first)
+    return EventStream(context.node, model, names, after=after, live=cursor_first)
 
 
 # --- models of a type ----------------------------------------------------------------------------
@@ -547,11 +565,7 @@ def _keyed_model(node: Node, name: str) -> Slots:
     return model
 
 
-def _events_model(node: Node, name: str) -> Events:
-    """Return the model, which is created if it does not exist. Raises Refused."""
+def _check_events_name(name: str) -> None:
+    """Raise Refused for a system model."""
     if name.startswith("_"):
         raise Refused(f"system model '{name:.80}' has no events")
-    node.create(name, Events.data_type)
-    model = node.models[name]
-    assert isinstance(model, Events)
-    return model

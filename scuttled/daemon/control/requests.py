@@ -177,6 +177,17 @@ class Requests:
         self.daemon.report_run(self, None, False)
         daemon_operations.set_listener(self.node, self, (), now)
 
+    def ends_bulk_by_state(self, request: Request) -> bool:
+        """Return whether a `load` ends a bulk of which this node may skip some changes."""
+        fields = request.fields
+        is_last = not (fields.get("more") or fields.get("dry_run"))
+        return is_last and self._bulk.may_skip(self.node, merges=fields.get("mode") == "merge")
+
+    def note_unwritten(self, request: Request) -> None:
+        """Note that a held request was given up. A later `load` must not complete its bulk."""
+        self.note_failure(request)
+        self._bulk.failed += request.operation is key_operations.load and self._bulk.count > 0
+
     def note_failure(self, request: Request) -> None:
         """Note that a request has failed. A bulk that it belongs to is then not written."""
         self._bulk.failed += request.fields.get("more") in (True, 1)

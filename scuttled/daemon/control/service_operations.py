@@ -96,7 +96,7 @@ def services(context: Context, *, name: str = "", follow: bool = False) -> Strea
     """Stream the instances of one service or of all. With `follow`, go on with their changes."""
     if name:
         check_service_name(name)
-    if not (follow or context.node.knows_services(context.now)):
+    if not (follow or context.node.knows_services(context.now, name)):
         message = "this node does not know the services of its cluster yet"
         raise Unavailable(f"{message}: {context.node.catch_up.missing}", hint="scuttled status")
     return ServiceStream(context.node, name, follow=follow)
@@ -122,7 +122,7 @@ class ServiceStream(Stream):
         directory = self._node.services
         directory.update(now)
         if self._version is None:
-            return not self.events or self._node.knows_services(now)
+            return not self.events or self._node.knows_services(now, self._name)
         return bool(self._unsent) or directory.version != self._version
 
     def part(self, now: Instant) -> Part:

@@ -21,6 +21,7 @@ import trio
 from scuttled.aio import Client, SharedConnection, TrioWaiting
 from scuttled.api.limits import VALUE_BYTES_MAX
 from scuttled.config.settings import Config
+from scuttled.core.node.catch_up import NOT_CAUGHT_UP
 from scuttled.daemon.http.app import EVENTS, RETRY, respond
 from scuttled.daemon.http.client_socket import ClientSocket, has_stopped_sending
 from scuttled.daemon.http.guard import (
@@ -235,14 +236,35 @@ class HttpConnection:
 ServeCaller = Callable[[trio.abc.Stream], Awaitable[None]]
 
 
+class InnerConnection(SharedConnection):
+    """Gives up a write that the daemon holds once the HTTP client has stopped sending.
+
+    TCP does not show whether that client has left, and the write must not happen if it has.
+    """
+
+    def __init__(self, sock: socket.socket, has_left: Callable[[], bool]) -> None:
+        super().__init__(sock, "this daemon", TrioWaiting())
+        self._has_left = has_left
+
+    def receive(self) -> bool:
+        keep_alives = self.conversation.keep_alives
+        received = super().receive()
+        if self.conversation.keep_alives > keep_alives and self._has_left():
+            self.abort(TimedOut(f"not written: {NOT_CAUGHT_UP}, and the client has sent EOF"))
+        return received
+
+
 class InnerClient(Client):
     """Connects to the control server through a socket pair, which is created at the first request.
 
     The server's end is served in `nursery` until this client is closed.
     """
 
-    def __init__(self, serve_caller: ServeCaller, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, serve_caller: ServeCaller, nursery: trio.Nursery, has_left: Callable[[], bool] = bool
+    ) -> None:
         super().__init__([])
+        self._has_left = has_left
         self._serve_caller = serve_caller
         self._nursery = nursery
 
@@ -251,7 +273,7 @@ class InnerClient(Client):
         client_end.setblocking(False)
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(server_end))
         self._nursery.start_soon(self._serve_caller, stream)
-        return SharedConnection(client_end, "this daemon", TrioWaiting())
+        return InnerConnection(client_end, self._has_left)
 
 
 # --- the server ---
@@ -443,7 +465,7 @@ class HttpServer:
     ) -> None:
         """Answer the requests of one client until it disconnects. `guard` may reject them."""
         async with trio.open_nursery() as nursery:
-            client = InnerClient(self._serve_caller, nursery)
+            client = InnerClient(self._serve_caller, nursery, partial(has_stopped_sending, stream))
             handlers = (self._metrics.answer, partial(self._registry.answer, stream))
 
             async def wait_for_end() -> None:

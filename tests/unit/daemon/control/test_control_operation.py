@@ -59,7 +59,7 @@ def test_every_operation_that_writes_declares_its_data_type():
         used = names_used(found.run)
         if used & {"accepted", "give_up", "restamp", "expel", "steps"}:
             assert found.writes != NOTHING, f"{op} writes: name its data type in writes=..."
-        elif op in {"on", "verify"}:  # some of their fields make them write
+        elif op == "verify":  # one of its fields makes it write
             assert callable(found.writes), op
         else:
             assert found.writes in (NOTHING, DAEMON), f"{op} writes nothing: writes=NOTHING"

@@ -37,7 +37,7 @@ from scuttled.core.replica.version_vector import Clock
 from scuttled.daemon.control import key_operations, model_operations
 from scuttled.daemon.control.bulk_load import STEP_ENTRIES
 from scuttled.daemon.control.cluster_operations import find_named, require_one
-from scuttled.daemon.control.operation import NOTHING, UNPACED, Answer, is_saved
+from scuttled.daemon.control.operation import NOTHING, Answer, is_saved
 from scuttled.daemon.control.requests import OPERATIONS, Request
 from scuttled.errors import DataError, Refused, ScuttledError, StorageError, TimedOut, UsageError
 from scuttled.version import __version__
@@ -495,11 +495,11 @@ def test_a_node_cannot_expel_itself():
         caller.ask("expel", node=caller.node.trust.key.hex())
 
 
-def test_following_events_writes_only_if_it_creates_the_model():
+def test_following_events_writes_nothing():
     node = a_node(1)
     node.create("there", "events")
     kinds = [OPERATIONS["on"].writes_to(node, {"model": name}) for name in ("there", "new")]
-    assert kinds == [NOTHING, UNPACED]
+    assert kinds == [NOTHING, NOTHING]
 
 
 def test_a_full_node_accepts_only_calls_that_free_something(caller):
