@@ -155,7 +155,7 @@ class Catalog:
     def give_way(self, name: str, data_type: str) -> bool:
         """Shed the archived model of that name if it has another type. Return whether it had.
 
-        Raises DataError if `data_type` is not known, and Refused if there is no room.
+        Raises DataError for an unknown type, and Refused if there are too many models.
         """
         model = self.archived.get(name)
         if model is None or model.data_type == data_type:
