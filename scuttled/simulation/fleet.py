@@ -16,7 +16,7 @@ import trio
 
 from scuttled.api.history import HistoryRow
 from scuttled.api.json_form import revision
-from scuttled.errors import TimedOut, UsageError
+from scuttled.errors import TEMPFAIL, TimedOut, UsageError
 from scuttled.simulation import ledger as checks
 from scuttled.simulation.history import Violation
 from scuttled.simulation.ledger import ADDITIONS_MAX, Ledger, Replaced, Write
@@ -135,8 +135,8 @@ class Fleet:
             return  # a drop that peers refuse as too far ahead has to be repeated
         self.ledger.note(f"the map is dropped on {daemon}")
         writes = [self.ledger.asked(Write(daemon.name, "drop", key)) for key in KEYS]
-        if error := (await daemon.request("model_drop", model=MAP)).get("error"):
-            if "was dropped before" in error["message"]:
+        if error := (await daemon.request("model_drop", model=MAP, ready_ms=0)).get("error"):
+            if "was dropped before" in error["message"] or error["code"] == TEMPFAIL:
                 return
             raise Violation(f"{daemon} refused a drop: {error['message']}")
         for write in writes:
@@ -197,9 +197,13 @@ class Fleet:
     async def _create_models(self, daemon: DaemonMember) -> None:
         """An empty machine needs them, and so may one whose state went back."""
         keep = {"keep_ms": round(KEEP_S * 1000)} if self._keep_s < inf else {}
-        await daemon.ask("model_create", model=EVENTS, type="events", **keep)
-        await daemon.ask("model_create", model=MAP, type="map")
-        await daemon.ask("model_create", model=COUNTER, type="counter")
+        known = {row["name"] for row in (await daemon.ask("model_list"))["models"]}
+        for name, data_type in ((EVENTS, "events"), (MAP, "map"), (COUNTER, "counter")):
+            fields = {"model": name, "type": data_type, **(keep if name == EVENTS else {})}
+            # Writes are to begin before the node is ready, so this waits only if it has to.
+            answer = await daemon.request("model_create", **fields, ready_ms=0)
+            if "error" in answer and name not in known:
+                await daemon.ask("model_create", **fields)
 
     async def _connect(self, daemon: DaemonMember) -> None:
         await daemon.connect(self._nursery, self.ledger.listens(daemon.name))

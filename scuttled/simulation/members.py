@@ -25,7 +25,7 @@ from scuttled.api.services import INTERVAL_MS_MAX, Instance, Listing
 from scuttled.core.models.counter import Counter
 from scuttled.core.models.events import Events
 from scuttled.core.models.map import Map
-from scuttled.errors import Refused
+from scuttled.errors import TEMPFAIL, Refused
 from scuttled.library.persistence import StateDirectory
 from scuttled.library.replicate import replicate
 from scuttled.simulation.history import Violation
@@ -259,7 +259,10 @@ class DaemonMember(Member):
                     "set", model=MAP, key=write.key, kind="text", value=value, ttl_ms=ttl_ms
                 )
             case "del":
-                return bool((await self.ask("del", model=MAP, keys=[write.key]))["count"])
+                answer = await self.request("del", model=MAP, keys=[write.key], ready_ms=0)
+                if answer.get("error", {}).get("code") == TEMPFAIL:
+                    return False  # the node does not know yet whether the key exists
+                return bool(self._checked("del", answer)["ok"]["count"])
             case "add":
                 await self.call(COUNTER, "add", write.value)
             case "emit":

@@ -9,11 +9,12 @@ from typing import Any
 import trio
 
 from scuttled.api import protocol
+from scuttled.core.node.catch_up import NOT_CAUGHT_UP
 from scuttled.core.node.node import DEFAULT_MODEL
 from scuttled.core.replica.change import TEXT, parse
 from scuttled.core.replica.update import Source, parse_source
 from scuttled.core.replica.version_vector import Clock
-from scuttled.errors import Refused
+from scuttled.errors import TEMPFAIL, Refused
 from scuttled.simulation.history import Violation
 from scuttled.simulation.machine import Machine
 from scuttled.simulation.world import Faults
@@ -33,6 +34,7 @@ OPERATIONS: dict[str, list[tuple[str, list[Any]]]] = {
 # once failed.
 DRAWN_TYPES = ("counter", "doc", "events", "log", "sequence", "set", "value")
 CLASH = "clash"
+BRIEFLY = {"ready_ms": 200}  # for writes that a node holds until it is ready: others have to go on
 TTL_MAX_S = 5.0  # longest TTL of the keys that are written
 READS_CHECK = "reads are monotonic, and return only written values"
 
@@ -131,12 +133,14 @@ class Writer:
         elif self.faults.clash and chance < 0.47:
             data_type = self.rng.choice(("set", "counter"))
             world.counts["clash"] += 1
-            answer = await client.request("model_create", model=CLASH, type=data_type)
+            answer = await client.request("model_create", model=CLASH, type=data_type, **BRIEFLY)
         else:
             answer = await self._set(client)
         if error := answer.get("error"):
             world.checks["answers"] += 1
-            if error["code"] != Refused.code:  # a refusal is a valid answer
+            # A refusal is a valid answer, and so is that of a node that is not ready.
+            is_unready = error["code"] == TEMPFAIL and NOT_CAUGHT_UP in error["message"]
+            if error["code"] != Refused.code and not is_unready:
                 world.violate(f"{self.machine} received an unexpected error: {error}")
 
     async def _set(self, client: ControlClient) -> protocol.Message:
@@ -174,20 +178,20 @@ class Writer:
     async def _delete(self, client: ControlClient) -> protocol.Message:
         self.machine.world.counts["deletes"] += 1
         if self.rng.random() < 0.05:
-            return await client.request("model_drop", model="other")
+            return await client.request("model_drop", model="other", **BRIEFLY)
         keys = [f"k{self.rng.randrange(self.keys)}" for _ in range(self.rng.randint(1, 3))]
-        return await client.request("del", model=self.rng.choice(MODELS), keys=keys)
+        return await client.request("del", model=self.rng.choice(MODELS), keys=keys, **BRIEFLY)
 
     async def _call(self, client: ControlClient) -> protocol.Message:
         """Execute an operation on a model of another type."""
         self.machine.world.counts["models"] += 1
         data_type = self.rng.choice(DRAWN_TYPES)
         model = f"a-{data_type}"
-        created = await client.request("model_create", model=model, type=data_type)
+        created = await client.request("model_create", model=model, type=data_type, **BRIEFLY)
         if "error" in created:
             return created
         operation, args = self.rng.choice(OPERATIONS[data_type])
-        return await client.request("call", model=model, operation=operation, args=args)
+        return await client.request("call", model=model, operation=operation, args=args, **BRIEFLY)
 
 
 class Watcher:
