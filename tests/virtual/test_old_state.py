@@ -64,7 +64,9 @@ def test_an_import_is_compared_with_the_present_keys(fleet, tmp_path, mode, expe
         assert [value for _, value in client.items()] == expected
 
 
-@pytest.mark.parametrize("command", ["set k v", "del k", "-m tags call add x", "call size"])
+@pytest.mark.parametrize(
+    "command", ["set k v", "del k", "-m tags call add x", "model create default"]
+)
 def test_what_does_not_depend_on_the_state_does_not_wait(fleet, command):
     _, b = restarted_behind(fleet)
     b.cli(*command.split())
@@ -89,7 +91,7 @@ def invited(fleet):
 
 
 @pytest.mark.parametrize(
-    "command", ["set k v --if-absent", "del k", "del --prefix k --yes", "model create m"]
+    "command", ["set k v --if-absent", "del k", "del --prefix k --yes", "-m m call add 1"]
 )
 def test_nothing_is_decided_while_an_invitation_is_pending(fleet, command):
     b = invited(fleet)
@@ -100,6 +102,7 @@ def test_nothing_is_decided_while_an_invitation_is_pending(fleet, command):
 def test_plain_writes_work_while_an_invitation_is_pending(fleet, tmp_path):
     b = invited(fleet)
     b.cli("set", "other", "v")
+    assert "has not caught up" in b.cli("model", "create", "m").stderr.decode()
     (path := tmp_path / "keys.json").write_text('{"k": "v"}')
     b.cli("import", str(path))
 

@@ -87,15 +87,15 @@ def uses_state(node: Node, request: Request) -> bool:
         return True
     if fields.get("dry_run") or (fields.get("more") and op != "load"):
         return False
-    if op in ("model_create", "merge"):
+    if op == "merge" or (op == "model_create" and ("ttl_ms" in fields or "keep_ms" in fields)):
         return True
-    if op not in ("del", "load", "call", "model_drop"):
+    if op not in ("del", "load", "call", "model_create", "model_drop"):
         return False
 
     model = node.catalog.all.get(_model_name(request))
     if op == "call":
         return _call_uses_state(model, str(fields.get("operation")), _list(fields.get("args")))
-    if op == "model_drop":
+    if op in ("model_create", "model_drop"):
         return model is None or is_dropped(model)
     keys = model if isinstance(model, Map) else ()
     deleted = _list(fields.get("keys" if op == "del" else "delete"))
@@ -239,7 +239,9 @@ class HeldRequests:
         catch_up = self._node.catch_up
         is_late = now.mono_s >= held.deadline_s
         if not held.insists and (is_late or catch_up.waited_s >= BEHIND_S):
-            if catch_up.is_blank and not catch_up.lacks_cluster(now):
+            # A new model destroys nothing, and a program may need it for its other writes.
+            is_harmless = held.request.fields.get("op") == "model_create"
+            if catch_up.is_blank and (is_harmless or not catch_up.lacks_cluster(now)):
                 return Verdict.WRITE
         return Verdict.FAIL if is_late else Verdict.WAIT
 
