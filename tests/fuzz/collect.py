@@ -21,24 +21,32 @@ import msgpack
 HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent)]
 
-from support.scenes import Line, a_keyed_node, at, default, write
+from support.scenes import Line, a_keyed_node, at, default, record, write
 from support.virtual_fleet import VirtualFleet
 from support.waiting import until
 
 from scuttled.core.protocol import codec
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import (
+    METERED,
+    RESUMES,
+    ZLIB,
     Beat,
+    ClockMessage,
+    Delta,
     FoldMessage,
     Join,
     PaceMessage,
+    Piece,
     Proof,
     Query,
     Reply,
     Response,
+    Resume,
+    Wait,
 )
 from scuttled.core.replica.folds import pack_times
-from scuttled.core.replica.update import NodeId, Source
+from scuttled.core.replica.update import TICKS_PER_MS, NodeId, Source
 
 CORPUS = HERE / "corpus"
 
@@ -174,6 +182,25 @@ def made_up():
     keep("link", "crowded-dialler", plain[:hello_bytes] + frames + plain[hello_bytes:])
 
 
+def on_a_narrow_line():
+    """A metered dialler resumes a transfer, asks to wait, and sends pieces, also compressed."""
+    plain = (CORPUS / "link" / "plain-dialler").read_bytes()
+    hello = codec.decode(plain[4 : 4 + int.from_bytes(plain[:4], "big")])
+    source = Source(hello.node_id + bytes(4))
+    large = record("large", hello.wall_ms * TICKS_PER_MS, b"x" * 400)
+    pieces = [Piece(source, start, len(large), large[start : start + 300]) for start in (0, 300)]
+    messages = [
+        ClockMessage("default", "map", {}, {}, 1, resume=Resume(hello.wall_ms, 1, 2)),
+        Wait("default", 1, (source,)),
+        *(Delta("default", 1, [], n, None, False, 7, 1, each) for n, each in enumerate(pieces)),
+        Wait("default", 1, ()),
+    ]
+    greeting = codec.encode(hello._replace(features=(*hello.features, RESUMES, ZLIB, METERED)))
+    frames = b"".join(map(codec.encode, messages))
+    keep("link", "resuming-dialler", greeting + frames)
+    keep("link", "packing-dialler", greeting + codec.pack(frames))
+
+
 def states(fleet):
     """State directories: one that was closed, one as a crash leaves it, one with a block."""
     for name in ("closed", "crashed", "blocks"):
@@ -199,6 +226,7 @@ def main():
         a, _ = talk(fleet)
         keep("when", "link", str(a._machine.now().wall_ms).encode())
         made_up()
+        on_a_narrow_line()
         resets(fleet)
         signed()
         states(fleet)

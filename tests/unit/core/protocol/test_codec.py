@@ -20,6 +20,7 @@ from scuttled.core.protocol.messages import (
     Hello,
     Join,
     PaceMessage,
+    Piece,
     Ping,
     Pong,
     Proof,
@@ -27,7 +28,9 @@ from scuttled.core.protocol.messages import (
     Reply,
     Reset,
     Response,
+    Resume,
     Tell,
+    Wait,
 )
 from scuttled.core.replica.update import RECORD_BYTES_MAX, TIMESTAMP_MAX, NodeId
 from scuttled.errors import RemoteProtocolError
@@ -64,6 +67,11 @@ MESSAGES = [
     ErrorMessage(9, "words", "m"),
     Query(ID, 1, 2, {"m": {S: 1}}, {"m": b"\xff" * 8}),
     Response(ID, 1, {ID: Reply(1, {"m": {S: 1}, "long": None})}),
+    ClockMessage("m", "map", {}, {}, 1, resume=Resume(7, 8, 9)),
+    Delta("m", 1, RUNS, 2, None, False, 7, 0),
+    Delta("m", 1, [], 2, None, False, 7, 8, Piece(S, 0, RECORD_BYTES_MAX, b"data")),
+    Reset("m", 1, [], 2, None, 7, 8, Piece(S, 1, 5, b"data")),
+    Wait("m", 1, (S,)),
     FoldMessage("m", [S + b"\1" * 8]),
     Join(b"secret"),
     Proof(b"k" * 32, b"s" * 64),
