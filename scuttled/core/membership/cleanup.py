@@ -18,6 +18,12 @@ few messages, and nothing while nothing is deleted. The row names the *roster* t
 members and their lives, by a hash. A node with another roster ignores the row and sends its own
 query. (Otherwise a member that the asker did not know could bring back what was deleted.)
 
+*Members that are off* hold up a cut until they no longer count, unless space is short
+(node/capacity). A node that is short of space asks only the others, and publishes their cut under
+the whole roster, with the number of those that agreed. So all nodes collect, whatever their limit
+or release. The members that were left out still count for all else, such as `--wait all`. They
+return below the floor, and rejoin.
+
 *Folds.* Each life of a node, and each program that ever wrote, is a source in the clock. A fold
 replaces the inactive ones by one name (replica/folds). Any node could do that at any time. To avoid
 competing folds, only the running member with the smallest id does it, unless the clock grows much
@@ -29,21 +35,24 @@ shows. It then covers the whole fold, so a member that lacked a part of it would
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from math import inf
 
 from scuttled.core.membership.membership import Cut, Member, Membership
 from scuttled.core.membership.queries import Inquiry, Queries
+from scuttled.core.notices import Notices
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Times
+from scuttled.core.replica.change import Slot
 from scuttled.core.replica.folds import FOLD_SOURCES_MAX, FOLDED_MAX
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import TOMBSTONES_PER_CALL_MAX, IsStable, Slots, died_ms
 from scuttled.core.replica.sources import SOURCES_MANY
 from scuttled.core.replica.update import TICKS_PER_MS, Instant, NodeId, Source
 from scuttled.core.replica.version_vector import Clock
+from scuttled.util.units import format_names, natural_key
 
 SPREAD_S = 1.0  # nodes start their queries at different moments within this time
 CUT_TIMES_MAX = 1000  # sources of tombstones in one cut; the others follow in the next
@@ -60,6 +69,8 @@ MIXED_FOLD_AT = SOURCES_MANY // 2  # the number of inactive sources, with earlie
 class Progress:
     """How far the clean-up of one model has come."""
 
+    # True while space is so short that the tombstones do not wait for members that are off.
+    is_urgent: bool = False
     # The cut and the roster with which the tombstones were examined. There may be a million, and
     # none can be collected for days while a member is away. So this is repeated only when one of
     # the two has changed, or at `examine_s`.
@@ -87,11 +98,16 @@ class Cleanup:
     """Collects the tombstones of one node, and folds its clocks."""
 
     def __init__(
-        self, queries: Queries, members: Membership, is_needed: Callable[[str], bool]
+        self,
+        queries: Queries,
+        members: Membership,
+        notices: Notices,
+        is_needed: Callable[[str], bool],
     ) -> None:
         """`is_needed` tells whether a snapshot of a model can only resume with its tombstones."""
         self._is_needed = is_needed
         self._queries = queries
+        self._notices = notices
         self._members = members
         # Each node asks after a different delay. The others see the first query, and leave it to
         # that node.
@@ -100,6 +116,10 @@ class Cleanup:
         self._progress: defaultdict[str, Progress] = defaultdict(Progress)
         # How far the wall clock may be ahead (see node/expiry). That time ages no tombstone.
         self.doubt_ms = 0
+        # The wall clock has made no step since this time, so it shows the true age of later writes.
+        self.steady_since_ms = 0
+        # The members that are off, and without which this run has collected tombstones.
+        self._left_out: set[NodeId] = set()
         self._budget = 0  # how many more tombstones may be examined in this turn of the event loop
         self._has_more = False  # some were collected in this turn, so more may follow
 
@@ -109,17 +129,28 @@ class Cleanup:
         return self._has_more or any(progress.asked for progress in self._progress.values())
 
     def maintain(
-        self, models: Iterable[Scuttlebutt], links: Iterable[Link], now: Instant, *, alone: bool
+        self,
+        models: Iterable[Scuttlebutt],
+        links: Iterable[Link],
+        now: Instant,
+        *,
+        alone: bool,
+        urgent: Collection[str],
     ) -> Iterator[Scuttlebutt]:
         """Remove what all members know from the models, and query members about the rest.
 
         Yields each model that has changed. A node that was always `alone` does not raise the floor.
+        The models named in `urgent` do not wait for members that are off.
         """
+        self._left_out = {n for n in self._left_out if n in self._members.known and self._is_off(n)}
         self._budget = TOMBSTONES_PER_CALL_MAX
         self._has_more = False
         # The models that were examined last come last, since the budget may not reach all.
         for model in sorted(models, key=lambda model: self._progress[model.name].examine_s):
             progress = self._progress[model.name]
+            if progress.is_urgent != (model.name in urgent):
+                progress.is_urgent = model.name in urgent
+                progress.basis = None
             changed = self._fold(model, progress, now)
             if isinstance(model, Slots) and not model.is_system:
                 changed |= self._maintain_model(model, progress, links, now, alone=alone)
@@ -136,7 +167,7 @@ class Cleanup:
         """Do the next steps of the clean-up of one model. Returns whether it has changed."""
         members = self._members
         name = model.name
-        has_old = self._has_old_tombstones(model, now)
+        has_old = self._has_old_tombstones(model, progress, now)
         folds = self._folds_for_floor(model)
         if not (has_old or folds):
             progress.end_query()
@@ -165,7 +196,9 @@ class Cleanup:
         if is_stable is not None:
             if has_old and now.mono_s >= progress.examine_s and self._budget > 0:
                 self._budget -= model.tombstones
-                changed = model.collect(is_stable, self._cutoff_ms(now), alone=alone) > 0
+                changed = self._collect(model, progress, is_stable, now, alone=alone)
+                if changed and agreed and cut is not None and cut.members < count:
+                    self._note_left_out(now.wall_ms)
                 self._has_more |= changed
                 self._examine_remaining(model, progress, others_have, now, at_once=changed)
             changed |= model.floor.merge([fold for fold in folds.items() if is_stable(*fold)])
@@ -182,10 +215,10 @@ class Cleanup:
         """Return a function that checks whether all members cover a timestamp of a source.
 
         Returns None while the session with a linked peer is not open, or a snapshot waits for its
-        next link. `agreed` is what all members have on disk, or None if there are no others. The
-        function is valid only at this moment.
+        next link and space is not short. `agreed` is what all members have on disk, or None if
+        there are no others. The function is valid only at this moment.
         """
-        if self._is_needed(model.name):
+        if self._is_needed(model.name) and not self._progress[model.name].is_urgent:
             return None
         clocks = [] if agreed is None else [Clock(agreed, model.folds)]
         for link in links:
@@ -220,6 +253,8 @@ class Cleanup:
             progress.ask_s = max(progress.ask_s, now.mono_s + self._delay_s)
 
         others = {member.node_id: member.life for member in members.others(now.wall_ms)}
+        if progress.is_urgent:
+            others = {n: life for n, life in others.items() if not self._is_off(n)}
         progress.missing = [node_id for node_id in others if members.is_down(node_id)]
         if progress.missing:
             # Nothing can be found out until they are back or forgotten.
@@ -248,9 +283,53 @@ class Cleanup:
         cut = Cut(members.roster(now.wall_ms), 1 + len(others), times)
         members.publish_cut(model.name, cut, now.wall_ms)
 
+    # --- members that are off ---
+
+    def _is_off(self, node_id: NodeId) -> bool:
+        return self._members.is_down(node_id) or node_id in self._members.stopped
+
+    def _note_left_out(self, wall_ms: int) -> None:
+        """Record and log that tombstones were collected without the members that are off."""
+        off = {m.node_id for m in self._members.others(wall_ms) if self._is_off(m.node_id)}
+        if not off <= self._left_out:
+            self._left_out |= off
+            self._notices.warn(self.left_out_message(wall_ms))
+
+    def left_out_message(self, wall_ms: int) -> str:
+        """Return a message about the members that tombstones did not wait for, or ""."""
+        members = (m for m in self._members.others(wall_ms) if m.node_id in self._left_out)
+        names = sorted((m.name or m.node_id.hex() for m in members), key=natural_key)
+        if not names:
+            return ""
+        return (
+            "a member ran short of space, so deleted and expired keys were cleaned up without "
+            f"waiting for {format_names(names)}, which will rejoin as after a long absence"
+        )
+
     # --- tombstones ---
 
-    def _has_old_tombstones(self, model: Slots, now: Instant) -> bool:
+    def _collect(
+        self, model: Slots, progress: Progress, is_stable: IsStable, now: Instant, *, alone: bool
+    ) -> bool:
+        """Remove the next tombstones that are stable and old enough. Returns whether it did."""
+        cutoff_ms = self._cutoff_ms(now)
+        removed = model.collect(is_stable, cutoff_ms, alone=alone)
+        if progress.is_urgent and self.doubt_ms:
+            steady = self.steady_since_ms * TICKS_PER_MS
+            removed += model.collect(
+                lambda source, time: time >= steady and is_stable(source, time),
+                cutoff_ms + self.doubt_ms,
+                alone=alone,
+            )
+        return removed > 0
+
+    def _is_old(self, tombstone: Slot, progress: Progress, now: Instant) -> bool:
+        """Return whether a tombstone is old enough for `_collect`."""
+        is_steady = tombstone.timestamp >= self.steady_since_ms * TICKS_PER_MS
+        lead_ms = self.doubt_ms if progress.is_urgent and is_steady else 0
+        return died_ms(tombstone) <= self._cutoff_ms(now) + lead_ms
+
+    def _has_old_tombstones(self, model: Slots, progress: Progress, now: Instant) -> bool:
         """Return whether some tombstones may be old enough.
 
         The first in line is the oldest, unless a wrong wall clock has stamped it in the future.
@@ -260,7 +339,8 @@ class Cleanup:
         if first_ms is None or model.keeps_deleted:
             return False
         future_ms = now.wall_ms + self._members.settings.max_skew_ms
-        return not self._cutoff_ms(now) < first_ms <= future_ms
+        cutoff_ms = self._cutoff_ms(now) + (self.doubt_ms if progress.is_urgent else 0)
+        return not cutoff_ms < first_ms <= future_ms
 
     def _cutoff_ms(self, now: Instant) -> int:
         """Return the time before which deletions are old enough to be collected."""
@@ -275,29 +355,36 @@ class Cleanup:
         """
         durable = model.durable_clock
         wanted: Times = {}
+        # An urgent cut also covers the old tombstones that are further back in line.
+        old_ms = now.wall_ms - self._members.settings.collect_age_ms if progress.is_urgent else 0
         for tombstone in model.oldest_tombstones():
             source, time = tombstone.source, tombstone.timestamp
-            if died_ms(tombstone) > self._cutoff_ms(now) or not durable.covers(source, time):
+            if not (self._is_old(tombstone, progress, now) and durable.covers(source, time)):
                 continue
             if agreed is None or time <= agreed.get(source, 0):
                 at_once = True  # it waits for a linked peer
             elif source in wanted or len(wanted) < CUT_TIMES_MAX:
                 wanted[source] = max(time, wanted.get(source, 0))
-        progress.wanted = wanted
+        progress.wanted = {
+            source: max(time, min(durable[source], old_ms * TICKS_PER_MS))
+            for source, time in wanted.items()
+        }
         pause_s = min(RECHECK_S, self._members.settings.collect_age_ms / 1000)
-        progress.examine_s = now.mono_s + (0 if at_once else pause_s)
+        progress.examine_s = now.mono_s + (0 if at_once or progress.is_urgent else pause_s)
 
     def blocking_members(self, models: Iterable[str], wall_ms: int) -> list[Member]:
         """Return the members for which deletions in these models wait, if this node knows."""
         missing: set[NodeId] = set()
+        waits = False  # for members that are down
         for name in models:
             progress = self._progress[name]
+            waits |= not progress.is_urgent
             if progress.asked:
                 missing.update(progress.missing)
         return [
             member
             for member in self._members.others(wall_ms)
-            if member.node_id in missing or self._members.is_down(member.node_id)
+            if member.node_id in missing or (waits and self._members.is_down(member.node_id))
         ]
 
     # --- long clocks ---

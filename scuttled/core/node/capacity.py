@@ -7,6 +7,10 @@ because nodes would otherwise differ forever. So the limit should be the same on
 
 While there are writes, all models are measured once a second. In between, only the model that is
 written to is measured.
+
+Deleted and expired keys take space until they are collected. Space is *short* once they take more
+than is free, in memory or on disk: collecting them would at least double it. The clean-up then no
+longer waits for members that are off (membership/cleanup).
 """
 
 from collections.abc import Iterator
@@ -14,12 +18,16 @@ from contextlib import contextmanager
 from math import inf
 
 from scuttled.core.node.catalog import Catalog
+from scuttled.core.replica.slots import Slots
 from scuttled.errors import StorageError
 from scuttled.util.units import format_bytes
 
 MEMORY_HINT = "delete unused data (scuttled model ls), or raise storage.max_size on all nodes"
 DISK_FULL = "the disk is full; reads, deletions and gossip continue"
 DISK_SPACE_HINT = "free disk space, or delete unused data: scuttled model ls"
+# A model is not worth a clean-up without some members if its tombstones take less than this share
+# of the average. All such models together have less than this share of the whole.
+MINOR_SHARE = 0.1
 
 
 class Capacity:
@@ -35,6 +43,8 @@ class Capacity:
         self._is_granted = False  # True within `granted`
         # Free space on the disk, in bytes. Deletions are saved even if there is none.
         self.disk_space: float = inf
+        # The size of the latest write that was rejected only because of tombstones, until it fits.
+        self._rejected_bytes = 0
 
     def used(self) -> int:
         """Measure all models, and return their size in bytes."""
@@ -50,6 +60,34 @@ class Capacity:
         if self.is_stale:
             self.used()
         return self._total >= self.max_bytes or not self.disk_space
+
+    def _collectable(self) -> dict[str, int]:
+        """Return the bytes that collecting would free, by model."""
+        models = (m for m in self._models.values() if isinstance(m, Slots) and not m.is_system)
+        return {model.name: size for model in models if (size := model.collectable_bytes)}
+
+    def models_to_free(self) -> set[str]:
+        """Return the models whose tombstones have to go because space is short. Usually none."""
+        sizes = self._collectable()
+        total = sum(sizes.values())
+        free = min(self.max_bytes - self.used(), self.disk_space) if sizes else inf
+        if not free < self._rejected_bytes <= free + total:
+            self._rejected_bytes = 0
+        if total < free and not self._rejected_bytes:
+            return set()
+        return {name for name, size in sizes.items() if size >= MINOR_SHARE * total / len(sizes)}
+
+    @property
+    def memory_hint(self) -> str:
+        """What helps if the memory is nearly full, according to the last measurement."""
+        size = sum(self._collectable().values())
+        if size <= MINOR_SHARE * self._total:
+            return MEMORY_HINT
+        return (
+            f"{format_bytes(size)} are deleted or expired keys: wait until they are older than "
+            "cluster.keep_deleted and all running members have them (scuttled status), or raise "
+            "storage.max_size on all nodes"
+        )
 
     def _disk_full_error(self, growth: int) -> StorageError:
         if not self.disk_space:
@@ -73,13 +111,14 @@ class Capacity:
             if (used := self.used()) >= self.max_bytes:
                 share = f"{format_bytes(used)} of {format_bytes(self.max_bytes)}"
                 message = f"write rejected: keys use {share} (storage.max_size)"
-                raise StorageError(message, hint=MEMORY_HINT)
+                raise StorageError(message, hint=self.memory_hint)
 
     def check_growth(self, growth: int) -> None:
         """Raise StorageError if there is no room for `growth` more bytes.
 
         Writes that do not grow the data are always allowed, even above the limit.
         """
+        self._rejected_bytes = growth  # `models_to_free` discards it if it can never fit
         if growth > self.disk_space:
             raise self._disk_full_error(growth)
         used = self.used()
@@ -88,7 +127,8 @@ class Capacity:
             size = f"{format_bytes(used + growth)} of {format_bytes(self.max_bytes)}"
             message = f"write rejected: keys would use {size} (storage.max_size)"
             message = f"{message}, {format_bytes(excess)} too much"
-            raise StorageError(message, hint=MEMORY_HINT)
+            raise StorageError(message, hint=self.memory_hint)
+        self._rejected_bytes = 0
 
     @contextmanager
     def granted(self) -> Iterator[None]:
