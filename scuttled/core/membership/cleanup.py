@@ -333,14 +333,14 @@ class Cleanup:
         """Return whether some tombstones may be old enough.
 
         The first in line is the oldest, unless a wrong wall clock has stamped it in the future.
-        The others may then be older.
+        The others may then be older. So may those that wait for a cut, at the end of the line.
         """
         first_ms = model.first_died_ms
         if first_ms is None or model.keeps_deleted:
             return False
         future_ms = now.wall_ms + self._members.settings.max_skew_ms
         cutoff_ms = self._cutoff_ms(now) + (self.doubt_ms if progress.is_urgent else 0)
-        return not cutoff_ms < first_ms <= future_ms
+        return bool(progress.wanted) or not cutoff_ms < first_ms <= future_ms
 
     def _cutoff_ms(self, now: Instant) -> int:
         """Return the time before which deletions are old enough to be collected."""
