@@ -1,7 +1,7 @@
 """Signals of a daemon, handled from before it creates anything until its last step.
 
-SIGTERM and SIGINT ask the daemon to stop, and may be repeated while it does; a second SIGINT asks
-it to stop without waiting for anything. SIGHUP never ends it. Signals are handled when the event
+SIGTERM and SIGINT ask the daemon to stop, and may be repeated while it does; a second one asks it
+not to wait. SIGHUP never ends it. Signals are handled when the event
 loop runs. Work that blocks the loop for long, such as loading state, calls `check` now and then.
 
 Signals may arrive faster than a Python function can start: a handler written in Python would be
@@ -66,8 +66,7 @@ class Signals:
             await trio.lowlevel.wait_readable(self._wakeup_fd)
             os.read(self._wakeup_fd, PIPE_BYTES)
         number = self._arrived()[0]
-        if self.stop is not None:
-            _ignore_term_and_hup()
+        self._stop_signal = self.stop  # `stop` can't find it once it is handled
         self._not_arrived[number] = None  # handled, so it can arrive again
         return number
 
@@ -75,9 +74,8 @@ class Signals:
     def installed(self) -> Iterator["Signals"]:
         """Handle the daemon's signals while the context is open. Only the main thread can do so.
 
-        While the daemon stops, SIGTERM and SIGHUP are ignored, and they stay ignored after a normal
-        exit. With their previous handlers, a late signal would end a process that has closed
-        everything, with the wrong exit code.
+        After a normal exit, SIGTERM and SIGHUP are ignored. With their previous handlers, a late
+        signal would end a process that has closed everything, with the wrong exit code.
         """
         if threading.current_thread() is not threading.main_thread():
             yield self
@@ -92,15 +90,11 @@ class Signals:
                 signal.signal(number, handler)
             raise
         else:
-            _ignore_term_and_hup()
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                signal.signal(number, signal.SIG_IGN)
             signal.signal(signal.SIGINT, old_handlers[signal.SIGINT])
         finally:
             signal.set_wakeup_fd(old_wakeup_fd)
             os.close(self._wakeup_fd)
             os.close(write_fd)
             self._wakeup_fd = None
-
-
-def _ignore_term_and_hup() -> None:
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)

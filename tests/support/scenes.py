@@ -63,7 +63,7 @@ def a_door():
         **lists,
         status=lambda now: {},
         join=lambda addresses, save, invitation, merge: at_once({"added": addresses, "known": []}),
-        leave=lambda: 0,
+        leave=lambda wait_ms: at_once({"peers": 0}),
         part=lambda addresses: at_once({"parted": addresses, "configured": []}),
         is_join_decided=lambda addresses: True,
         compare=lambda: at_once({"refused": "", "changes": []}),

@@ -1,5 +1,6 @@
 """`scuttled forget` and `expel`: remove a machine from the cluster."""
 
+from scuttled.cli import output
 from scuttled.cli.commands.joining import invite_command
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import argument, command, option
@@ -14,6 +15,7 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
     NODE is a name, an id or the beginning of one. Deletions no longer wait for it. Fails with 1
     while it answers. If it comes back, it is a member again. If it has missed deletions that were
     cleaned up meanwhile, it merges its state with that of the others, and reports the result.
+    Warns if it has stopped with writes that only it had.
 
     Examples:
         scuttled members                  # who is silent
@@ -21,7 +23,9 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
     """
     member = settings.request("forget", node=node)
     message = f"{member['name'] or member['node']} is forgotten"
-    settings.done(message, node=member["node"], name=member["name"])
+    settings.done(message, **member)
+    if warning := member.get("warning"):
+        output.say(f"scuttled: warning: {warning}")
 
 
 @command("expel", dashes=1)

@@ -47,7 +47,7 @@ class DaemonInterface(NamedTuple):
     # Arguments: addresses, whether to save them, an invitation, and whether it may merge two
     # clusters.
     join: Callable[[list[str], bool, str, bool], Steps[dict[str, Any]]]
-    leave: Callable[[], int]  # the daemon stops; returns the number of peers that are notified
+    leave: Callable[[int], Steps[dict[str, Any]]]  # see `Daemon._leave`
     settings: Callable[[], list[tuple[str, str, str]]]
     reload: Callable[[], Steps[list[ReloadRow]]]  # returns the changes
     compare: Callable[[], Steps[dict[str, Any]]]  # what a reload would change now
