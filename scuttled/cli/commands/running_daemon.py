@@ -17,6 +17,8 @@ from scuttled.util.units import counted, format_bytes, format_duration
 from scuttled.version import __version__
 
 _ABSENT_MAX = 20  # members that are not up, in the table
+_HAND_OVER_S = 30.0  # for `leave`, unless --timeout is given
+_LEAVE_MARGIN_S = 15.0  # for the daemon to end its rules, and to count what is left
 
 
 @command("status")
@@ -269,11 +271,20 @@ def reload(settings: Settings) -> None:
 def leave(settings: Settings) -> None:
     """Stop this daemon; it stays a member, with its data. Its peers are notified.
 
+    First waits until a linked peer has the writes of this node, at most for --timeout (30s). If
+    some are still only here, it warns and stops all the same; -j then has their number, as
+    "unshared".
+
     Examples:
         scuttled leave
     """
-    count = settings.request("leave")["peers"]
-    settings.done(f"notified {counted(count, 'peer')}; the daemon is stopping", peers=count)
+    wait_s = settings.wait_s(_HAND_OVER_S)
+    wait_ms = max(round(wait_s * 1000), 1)
+    with settings.connect() as client:
+        answer = client.request("leave", wait_s=wait_s + _LEAVE_MARGIN_S, wait_ms=wait_ms)
+    settings.done(f"notified {counted(answer['peers'], 'peer')}; the daemon is stopping", **answer)
+    if warning := answer.get("warning"):
+        output.say(f"scuttled: warning: {warning}")
 
 
 @command("version")

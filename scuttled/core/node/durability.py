@@ -33,7 +33,7 @@ from scuttled.core.replica.checkpoint import (
 from scuttled.core.replica.hlc import Author
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import TICKS_PER_MS
-from scuttled.errors import StorageError
+from scuttled.errors import StorageError, Unavailable
 from scuttled.util.subscribers import Subscribers
 
 HLC_AHEAD_TICKS = 1000 * TICKS_PER_MS  # how far ahead of its use the hlc is saved
@@ -77,6 +77,8 @@ class Durability:
         self.relays_unsaved = False
         # True if the database has to be written at once, since the journal can't express a change.
         self.needs_database = False
+        # True once the daemon stops, and hands over what it has. It then takes no more writes.
+        self.is_closed = False
         self._notify_links = notify_links
         self._waiters = waiters
         # Woken when there is something for storage to do.
@@ -149,8 +151,10 @@ class Durability:
     def atomically(self, names: Collection[str]) -> Iterator[None]:
         """Save the writes to these models together, after the context ends.
 
-        Other writes to these models wait for it, too, and so does the database.
+        Other writes to these models wait for it, too, and so does the database. Raises Unavailable
+        if the daemon stops.
         """
+        self._check_open()
         self._held.update(names)
         try:
             yield
@@ -160,6 +164,15 @@ class Durability:
             for name in names:
                 if name in self.models:
                     self.accepted(self.models[name], urgent=True)
+
+    @property
+    def is_writing(self) -> bool:
+        """True within `atomically`."""
+        return bool(self._held)
+
+    def _check_open(self) -> None:
+        if self.is_closed and not self.is_writing:  # what was begun has to be completed
+            raise Unavailable("not written: the daemon is stopping")
 
     # --- saving ---
 
@@ -273,7 +286,11 @@ class Durability:
             self._notify_links(model)
 
     def check_writable(self, *, frees: bool = False) -> None:
-        """Raise StorageError if the disk fails, or Refused. A full disk accepts `frees`."""
+        """Raise StorageError if the disk fails, Unavailable if the daemon stops, or Refused.
+
+        A full disk accepts `frees`.
+        """
+        self._check_open()
         if self.author.writers:
             self.author.check_may_write()
         if self.failure and not (frees and self.is_full):

@@ -24,6 +24,7 @@ from scuttled.daemon.control.operation import (
     Event,
     Part,
     Stream,
+    WaitMs,
     Work,
     control_operation,
     one_of,
@@ -133,9 +134,9 @@ def reload(context: Context) -> Work:
 
 
 @control_operation(writes=DAEMON)
-def leave(context: Context) -> Answer:
-    """Stop the daemon. Return the number of peers that are notified."""
-    return Answer({"peers": context.daemon.leave()})
+def leave(context: Context, *, wait_ms: WaitMs = 0) -> Work:
+    """Stop the daemon. With `wait_ms`, answer after a hand-over that takes at most that long."""
+    return Answer((yield from context.daemon.leave(wait_ms)))
 
 
 NAME_CHARS = 200  # of the name of a listener, and of its hint
