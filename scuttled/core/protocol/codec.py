@@ -22,6 +22,7 @@ from scuttled.core.protocol.messages import (
     Ask,
     Beat,
     Bye,
+    Chain,
     ClockMessage,
     Delta,
     ErrorMessage,
@@ -51,12 +52,13 @@ PACK_LEVEL = 4  # of zlib; higher ones gain little
 HELLO, CLOCK, DELTA, HAVE, PING, PONG, BYE, ERROR, RESET, ASK, TELL, JOIN, PROOF = range(1, 14)
 QUERY, RESPONSE, PACE = range(14, 17)
 # 17 was DIGEST. It is sent only to peers whose HELLO lists `digests`.
-FOLD, BEAT, PACKED, WAIT = range(18, 22)
+FOLD, BEAT, PACKED, WAIT, CHAIN = range(18, 23)
 
 _MESSAGES: dict[int, type[Message]] = {
     HELLO: Hello, CLOCK: ClockMessage, DELTA: Delta, HAVE: Have, PING: Ping, PONG: Pong, BYE: Bye,
     ERROR: ErrorMessage, RESET: Reset, ASK: Ask, TELL: Tell, JOIN: Join, PROOF: Proof, QUERY: Query,
     RESPONSE: Response, PACE: PaceMessage, FOLD: FoldMessage, BEAT: Beat, WAIT: Wait,
+    CHAIN: Chain,
 }  # fmt: skip
 _TYPES = {message: kind for kind, message in _MESSAGES.items()}
 _READERS = {kind: reader_for(message) for kind, message in _MESSAGES.items()}
@@ -64,7 +66,7 @@ _READERS = {kind: reader_for(message) for kind, message in _MESSAGES.items()}
 # first. Older releases do not know them.
 _OPTIONAL_FIELDS: dict[type, tuple[int, ...]] = {
     Hello: (1,), ClockMessage: (1, 4), Delta: (1, 2), Reset: (1, 2), Ping: (1,),
-    Pong: (1,), Query: (1,), Response: (1,),
+    Pong: (1,), Query: (1,), Response: (1,), ErrorMessage: (1,),
 }  # fmt: skip
 
 _pack = msgpack.Packer(autoreset=True).pack

@@ -13,7 +13,7 @@ it back. Both ends compare the two CLOCKs of a session and reach the same conclu
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
-from scuttled.core.protocol.messages import ClockMessage, Code, Hello
+from scuttled.core.protocol.messages import Admission, ClockMessage, Code, Hello
 from scuttled.core.replica.folds import NO_FOLDS, Folds
 from scuttled.core.replica.update import NodeId, Source
 from scuttled.core.replica.version_vector import Clock
@@ -41,6 +41,8 @@ class Channel(NamedTuple):
     key: bytes = b""  # Ed25519 key of that node, 32 bytes; b"": not proven
     certificate: PeerCertificate | None = None  # if set, a PROOF tells the node's key
     own_certificate: bytes = b""  # digest of the PKI certificate that this end has shown, if any
+    # Verified admissions that lead from a member towards `key`, if this node did not know that key.
+    chain: tuple[Admission, ...] = ()
 
     def has_same_key(self, other: "Channel") -> bool:
         """Return whether both channels have proven the same key, so that they may reach one node.
@@ -81,6 +83,13 @@ class Refusal(ScuttledError):
     def __init__(self, code: Code, message: str) -> None:
         super().__init__(message)
         self.reason = code
+
+
+class UnknownKey(Refusal):
+    """The peer's key is not known to be a member's. A chain of admissions may still show that."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Code.KEY, message)
 
 
 class DuplicateId(Refusal):

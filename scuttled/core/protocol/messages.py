@@ -76,6 +76,8 @@ FEATURES_MAX = 64  # in one HELLO
 TYPES_MAX = 32  # data types whose flows are in one message
 BOTTLENECKS_MAX = 16  # of one data type
 PEERS_MAX = 1 << 16
+CHAIN_MAX = 150  # admissions in all CHAINs of a link
+CHAIN_PART_MAX = 3  # in one of them: with the longest names, they fit into a frame before HELLO
 MISSING_MAX = 1024  # members that one QUERY names, or one RESPONSE vouches for
 
 Times = dict[Source, int]
@@ -151,6 +153,26 @@ class Piece(NamedTuple):
     offset: int
     size: Annotated[int, integer(RECORD_BYTES_MAX)]  # of the whole record
     data: bytes
+
+
+class Admission(NamedTuple):
+    """A signed statement by which `signer` accepts `key` as a member (see trust/trust)."""
+
+    kind: str  # "admit" or "join"
+    key: Annotated[bytes, sized(32)]
+    signer: Annotated[bytes, sized(32)]
+    name: bytes  # UTF-8
+    at_ms: int
+    signature: Annotated[bytes, sized(64)]
+
+
+class Chain(NamedTuple):
+    """A part of the admissions that lead from the receiver's key to the sender's, in that order.
+
+    Answers an ERROR that has `awaits_chain`. It is empty if the sender has no such chain.
+    """
+
+    admissions: Annotated[tuple[Admission, ...], CHAIN_PART_MAX]
 
 
 class ClockMessage(NamedTuple):
@@ -340,6 +362,9 @@ class ErrorMessage(NamedTuple):
     code: int
     text: Annotated[str, fields.sentence]
     model: str = ""
+    # With Code.KEY, before the sender's HELLO: a CHAIN can still revoke this refusal. Earlier
+    # releases ignore the field, and close the connection.
+    awaits_chain: bool = False
 
 
 class Ask(NamedTuple):
@@ -404,6 +429,7 @@ Message = (
     Hello
     | Join
     | Proof
+    | Chain
     | ClockMessage
     | FoldMessage
     | Delta
