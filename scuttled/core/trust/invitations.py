@@ -46,11 +46,12 @@ OPEN = "open"  # the state of an invitation that is still valid
 
 _VERSION = 1
 # The file is a JSON object. Besides the hashes of the secrets, it has these entries: the key of
-# this node, and three lists of keys of other nodes.
+# this node, and four lists of keys of other nodes.
 _KEY = "key"
 ADMITTED = "came"  # used an invitation that was dropped since, or presented one as a member
 JOINED = "joined"  # has issued an invitation that this node has used
 EXPELLED = "expelled"  # was expelled by this node
+EXCLUDED_BY = "excluded_by"  # has told this node that it is expelled
 
 # Offsets in a decoded line.
 _EXPIRES_AT = 1 + KEY_BYTES + SECRET_BYTES
@@ -197,7 +198,9 @@ class Invitations:
         self._saving = ON_DISK  # the latest change that may not be on disk yet
         self._key = key.hex()
         self._issued: dict[str, IssuedInvitation] = {}  # by the hash of the secret
-        self._keys: dict[str, list[str]] = {ADMITTED: [], JOINED: [], EXPELLED: []}
+        self._keys: dict[str, list[str]] = {
+            kind: [] for kind in (ADMITTED, JOINED, EXPELLED, EXCLUDED_BY)
+        }
         try:
             rows: Any = json.loads(saved or "{}")
         except (ValueError, RecursionError):
@@ -310,7 +313,7 @@ class Invitations:
             self.note(ADMITTED, key)
 
     def note(self, kind: str, *keys: bytes) -> Future[None]:
-        """Remember keys in the list `kind`: ADMITTED, JOINED or EXPELLED."""
+        """Remember keys in the list `kind`: ADMITTED, JOINED, EXPELLED or EXCLUDED_BY."""
         known = self._keys[kind]
         new = [key.hex() for key in keys if key.hex() not in known]
         if not new:

@@ -10,6 +10,10 @@ The pause ends when ANSWERS peers have answered, or all that there are, or after
 to peers that an answer expels are resumed last. By then the expulsion is merged, and has closed
 them. Answers only decide this order, so they need no verification here.
 
+A peer that has shown a chain (see trust) may have joined and been expelled while this node was
+away, and then this node can't know whom else to ask. So its link waits for ANSWERS peers, or for
+the whole time. It is also resumed last if an answer expels a signer and lacks its admission.
+
 The time limit keeps the node available while the others are down. It is also the window that
 remains: see docs/reference/security.md.
 
@@ -26,7 +30,7 @@ from scuttled.core.protocol.link import SILENCE_S, Link
 from scuttled.core.protocol.messages import Code, Delta, Reset
 from scuttled.core.replica.change import SLOT_AT, parse
 from scuttled.core.replica.update import Instant, NodeId
-from scuttled.core.trust.trust import KEYS, Statement, Trust, read_statement
+from scuttled.core.trust.trust import KEYS, Statement, Trust, read_statement, statement_of
 from scuttled.errors import RemoteProtocolError
 
 SCREENING_S = 3.0
@@ -38,6 +42,7 @@ class Screening:
 
     def __init__(self, trust: Trust, members: Membership, links: Mapping[NodeId, Link]) -> None:
         self._key_of = trust.key_of
+        self._unconfirmed = trust.unconfirmed
         self._members = members
         self._links = links
         # Returns whether a configured peer is being dialled for the first time. The dialer sets it.
@@ -67,22 +72,26 @@ class Screening:
         if self._until_s is None:
             # A machine that is no member yet has come by an invitation, or from this machine.
             is_newcomer = link.peer_id not in self._members.known and not link.channel.certificate
-            if is_current and is_newcomer:
+            has_chain = bool(self._unconfirmed(link.channel))
+            if is_current and is_newcomer and not has_chain:
                 return
             # After a machine has slept, only the wall clock shows that its links are dead.
             ages_ms = [now.wall_ms - other.received_at.wall_ms for other in self._keyed_links()]
-            if min(ages_ms, default=inf) < SILENCE_S * 1000:
+            if min(ages_ms, default=inf) < SILENCE_S * 1000 and (is_current or not has_chain):
                 return
-            if not self._expects_more({link.peer_id}, now):
+            if not self._expects_more([link], now):
                 return
             self._until_s = now.mono_s + SCREENING_S
         link.exchange.pause = Pause(KEYS, lambda: self.check(link.received_at), [])
 
-    def _expects_more(self, answered: set[NodeId], now: Instant) -> bool:
+    def _expects_more(self, answered: list[Link], now: Instant) -> bool:
         """Return whether there are other peers to wait for."""
         if len(answered) >= ANSWERS:
             return False
-        others = {member.node_id for member in self._members.others(now.wall_ms)} - answered
+        if any(self._unconfirmed(link.channel) for link in answered):
+            return True
+        others = {member.node_id for member in self._members.others(now.wall_ms)}
+        others -= {link.peer_id for link in answered}
         return any(map(self._key_of, others)) or self.is_dialling()
 
     def end(self, now: Instant) -> None:
@@ -97,22 +106,28 @@ class Screening:
             return
         paused = [link for link in self._links.values() if link.exchange.pause and not link.ended]
         if now.mono_s < self._until_s:
-            answered = {link.peer_id for link in paused if link.peer and _has_answered(link)}
+            answered = [link for link in paused if link.peer and _has_answered(link)]
             if len(answered) < len(paused) or self._expects_more(answered, now):
                 return
         self._until_s = None
 
         # If two peers have expelled each other, the one that was expelled first comes last.
         expelled_ms: dict[bytes, float] = {}
+        chains = [each for link in paused for each in self._unconfirmed(link.channel)]
         for link in paused:
-            for statement in _statements(link):
+            answer = {statement.slot: statement for statement in _statements(link)}
+            # The admissions that this peer does not know fall with their signers.
+            unknown = [each for each in chains if statement_of(each).slot not in answer]
+            for statement in answer.values():
                 if statement.kind == "expel":
-                    earlier_ms = expelled_ms.get(statement.key, inf)
-                    expelled_ms[statement.key] = min(earlier_ms, statement.at_ms)
+                    admitted = [each.key for each in unknown if each.signer == statement.key]
+                    for key in (statement.key, *admitted):
+                        expelled_ms[key] = min(expelled_ms.get(key, inf), statement.at_ms)
 
         def expelled_at(link: Link) -> float:
             certificate = link.channel.certificate
             keys = [self._key(link), *([certificate.key_digest] if certificate else ())]
+            keys += [admission.key for admission in self._unconfirmed(link.channel)]
             return min(expelled_ms.get(key, inf) for key in keys)
 
         for link in sorted(paused, key=expelled_at, reverse=True):

@@ -22,25 +22,35 @@ partition: what a member has accepted remains valid.
 No statement can be revoked. A row is refused unless it is a statement of the key and the signer in
 its name (I4), whichever node wrote it. So no node can overwrite or delete one. A node that was
 expelled needs another key.
+
+*Chains.* A node that was away lacks the latest statements, and all members that it knows may have
+retired. So a peer with an unknown key may show the `admit` and `join` statements that lead to it
+from a member. Such a chain counts for that link alone, and only while none of its signers is known
+to be expelled. It is never merged, or an expelled node could admit others by it. The statements
+arrive with `_keys`, after the link was screened (see screening).
+
+An expelled node can't be told from a successor without an informed member. So a node that was told
+of its own expulsion stores that, and says it in its row. It shows no chain, nor do those it admits.
 """
 
 import json
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from concurrent.futures import Future
+from itertools import takewhile
 from typing import Literal, NamedTuple, cast
 
-from scuttled.core.membership.membership import MEMBERS, Membership
+from scuttled.core.membership.membership import MEMBERS, Membership, describes_member
 from scuttled.core.models.map import Map
 from scuttled.core.notices import Notices, Problem
-from scuttled.core.protocol.handshake import Channel, Refusal
+from scuttled.core.protocol.handshake import Channel, Refusal, UnknownKey
 from scuttled.core.protocol.host import Gate
 from scuttled.core.protocol.link import Link
-from scuttled.core.protocol.messages import Code, Hello, Proof
+from scuttled.core.protocol.messages import CHAIN_MAX, Admission, Code, Hello, Proof
 from scuttled.core.replica.change import JSON, KIND_BITS, SLOT_AT, Slot, parse
 from scuttled.core.replica.signatures import KEY_BYTES, Check, Keyring, id_of_key
 from scuttled.core.replica.update import TIMESTAMP_MAX, Instant, NodeId, Source, node_of
-from scuttled.core.trust.invitations import ADMITTED, EXPELLED, JOINED, Invitations
+from scuttled.core.trust.invitations import ADMITTED, EXCLUDED_BY, EXPELLED, JOINED, Invitations
 from scuttled.errors import Refused, ScuttledError, StorageError
 from scuttled.util.printable import one_line
 from scuttled.util.strict_json import read_object
@@ -60,6 +70,7 @@ _DIGEST_BYTES = 32
 _PROOF_PREFIX = b"scuttled certificate 1\0"
 
 KINDS = ("admit", "join", "certify", "expel")
+ADMITTING_KINDS = ("admit", "join")  # they make a key a member's
 READER_KINDS = ("join", "certify")  # a node that is not in `--trust` makes only these
 
 Kind = Literal["admit", "join", "certify", "expel"]
@@ -94,6 +105,11 @@ class Statement(NamedTuple):
         at = self.at_ms.to_bytes(8, "big")
         name = self.name.encode()
         return _STATEMENT_PREFIX + kind + self.key + self.signer + at + self.certificate + name
+
+
+def statement_of(admission: Admission) -> Statement:
+    kind, key, signer, name, at_ms, signature = admission
+    return Statement(cast(Kind, kind), key, signer, name.decode(errors="replace"), at_ms, signature)
 
 
 def short_key(key: bytes) -> str:
@@ -156,7 +172,7 @@ def statement_verifier(check: Check, next_check: Verify | None) -> Verify:
 def is_row_of_reader(model: str, source: Source, record: bytes) -> bool:
     """Return whether a node needs this update to be a member, even if it is not in `--trust`."""
     row = parse(record, source)
-    if model == MEMBERS and row.slot == node_of(source).hex().encode():
+    if model == MEMBERS and (row.slot == node_of(source).hex().encode() or describes_member(row)):
         return "services" not in read_object(row.payload)
     return model == KEYS and row.slot.partition(b"/")[0].decode("latin-1") in READER_KINDS
 
@@ -186,9 +202,10 @@ class Trust(Gate):
         self._links = links
         self._notices = notices
         self._on_write = wrote
-        self._statements: dict[str, Statement] = {}  # by slot; none is ever removed
+        self._statements: dict[str, Statement] = {}  # by slot, the oldest first; none is removed
         self._cursor = 0  # position in the log of `_keys` up to which all rows were read
         self._pinned: set[bytes] = set()  # keys of inviters that this node is joining
+        members.is_expelled = lambda: bool(self.excluded_by())
         self.on_new_key: Callable[[], None] = lambda: None  # called by `change_key`
         self._recompute()
 
@@ -225,6 +242,27 @@ class Trust(Gate):
                     self.publish(kind, key, "", wall_ms)
             except Refused as error:
                 self._notices.warn(error.message)
+
+    def recover(self, rows: Iterable[tuple[str, str]], wall_ms: int) -> None:
+        """Write the statements again that a database has lost. `rows` has slots and payloads.
+
+        Invalid rows are skipped.
+        """
+        lost = []
+        for slot, payload in rows:
+            if slot not in self._statements:
+                row = Slot(slot.encode(), JSON, payload.encode(), 0, 0, self.model.author.source)
+                statement = read_statement(row)
+                if statement is not None and self._is_signed(statement):
+                    self._statements[slot] = statement
+                    lost.append(statement)
+        if lost:
+            self._apply_statements(lost)
+            self.restore(wall_ms)
+            self._on_write()
+
+    def _is_signed(self, statement: Statement) -> bool:
+        return self.keyring.check(statement.signer, statement.signature, statement.signed)
 
     def restore(self, wall_ms: int) -> None:
         """Write the statements again that the model lacks, because its state was replaced.
@@ -302,6 +340,11 @@ class Trust(Gate):
         """Whether this node has neither admitted another node nor joined one."""
         return len(self.known) == 1
 
+    @property
+    def statements(self) -> Collection[Statement]:
+        """All statements, valid or not, in the order in which this node has learned them."""
+        return self._statements.values()
+
     def key_of(self, node_id: NodeId) -> bytes | None:
         """Return the known key of a node."""
         return self._by_node.get(node_id)
@@ -339,11 +382,72 @@ class Trust(Gate):
         self._check_keys(channel, name)
         key = channel.key
         is_known = key in self.members or key in self._pinned
-        if key and channel.certificate is None and not is_known:
+        if not key or channel.certificate is not None or is_known:
+            return
+        if not channel.chain or channel.chain[-1].key != key:
+            raise UnknownKey(
+                f"{self._name} does not know the key {short_key(key)} of {name}: "
+                "neither node was invited by the other's cluster"
+            )
+        for admission in self.unconfirmed(channel):
+            self._check_signer(admission)
+
+    def unconfirmed(self, channel: Channel) -> list[Admission]:
+        """Return the admissions of a peer's chain on which its link still depends."""
+        return list(takewhile(lambda each: each.key not in self.members, reversed(channel.chain)))
+
+    def chain_for(self, channel: Channel) -> list[Admission]:
+        if channel.key not in self.members or self.excluded_by():
+            return []
+        # Search backwards from our key. Each key is mapped to its statement on a shortest way here.
+        onward: dict[bytes, Statement] = {}
+        queue = deque([self.key])
+        while queue and channel.key not in onward:
+            for statement in self.about(queue.popleft()):
+                signer = statement.signer
+                if (
+                    statement.kind in ADMITTING_KINDS
+                    and signer not in onward
+                    and signer != self.key
+                ):
+                    onward[signer] = statement
+                    queue.append(signer)
+        # The peer knows its inviter, even if its statement about that has never left it.
+        inviters = [s.signer for s in self.about(channel.key) if s.kind == "admit"]
+        key = next((key for key in (channel.key, *inviters) if key in onward), self.key)
+        chain = []
+        while key != self.key:
+            kind, key, signer, name, at_ms, signature, _ = onward[key]
+            chain.append(Admission(kind, key, signer, name.encode(), at_ms, signature))
+        for admission in chain:
+            # Only the expelled side has such a row without the statement of that expulsion.
+            signer_row = self._members.known.get(id_of_key(admission.signer))
+            if signer_row and signer_row.expelled and admission.signer not in self._expelled:
+                return []
+        return chain[-CHAIN_MAX:]  # the peer may know the rest
+
+    def extend_chain(self, channel: Channel, admission: Admission) -> Channel:
+        if admission.key in self.members or admission.key in self._expelled:
+            return channel._replace(chain=())  # nothing new: the chain has to begin later
+        self._check_signer(admission)
+        follows = bool(channel.chain) and channel.chain[-1].key == admission.signer
+        is_valid = (
+            (follows or admission.signer in self.members)
+            and admission.kind in ADMITTING_KINDS
+            and self._is_signed(statement_of(admission))
+        )
+        if not is_valid:
+            key = short_key(channel.key)
+            raise Refusal(Code.KEY, f"{self._name} can't verify the admission of the key {key}")
+        return channel._replace(chain=(*channel.chain, admission) if follows else (admission,))
+
+    def _check_signer(self, admission: Admission) -> None:
+        if admission.signer in self._expelled:
+            name = self.name_of(admission.signer)
             raise Refusal(
                 Code.KEY,
-                f"{self._name} does not know the key {short_key(key)} of {name}: "
-                "neither node was invited by the other's cluster",
+                f"the key {short_key(admission.key)} was admitted only by {name}, which was "
+                "expelled from this cluster",
             )
 
     def accepts_updates(self, channel: Channel) -> bool:
@@ -450,6 +554,27 @@ class Trust(Gate):
                 self.publish("certify", key, link.peer_name, wall_ms, certificate=digest)
             except Refused as error:
                 self._notices.warn(error.message)
+
+    # --- when this node is expelled ---
+
+    def note_expelled(self, channel: Channel) -> None:
+        """Record that the peer of a link has refused this node as expelled."""
+        # A banned certificate can be replaced, and a stranger's word counts for nothing.
+        if channel.own_certificate or channel.key not in self.members:
+            return
+        self.invitations.note(EXCLUDED_BY, channel.key)
+        for link in tuple(self._links.values()):
+            if link.handshake.has_shown_chain:
+                link.close(Code.LEAVING, f"{self._name} was expelled")
+
+    def excluded_by(self) -> list[bytes]:
+        """Return the keys that have reported our expulsion, and are not expelled themselves."""
+        return [key for key in self.invitations.keys(EXCLUDED_BY) if key not in self._expelled]
+
+    def excluding_members(self) -> list[str]:
+        """Return their names, except for those that this node has forgotten to go its own way."""
+        members = (self._members.known.get(id_of_key(key)) for key in self.excluded_by())
+        return [member.name for member in members if member is not None]
 
     def _check_peer(self, link: Link) -> None:
         assert link.peer is not None
