@@ -51,7 +51,7 @@ _KEY = "key"
 ADMITTED = "came"  # used an invitation that was dropped since, or presented one as a member
 JOINED = "joined"  # has issued an invitation that this node has used
 EXPELLED = "expelled"  # was expelled by this node
-EXCLUDED_BY = "excluded_by"  # has told this node that it is expelled
+EXCLUDED_BY = "excluded_by"  # has refused this node as expelled
 
 # Offsets in a decoded line.
 _EXPIRES_AT = 1 + KEY_BYTES + SECRET_BYTES

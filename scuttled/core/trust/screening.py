@@ -41,6 +41,7 @@ class Screening:
     """Pauses the first links of one node, and resumes them."""
 
     def __init__(self, trust: Trust, members: Membership, links: Mapping[NodeId, Link]) -> None:
+        self._trust = trust
         self._key_of = trust.key_of
         self._unconfirmed = trust.unconfirmed
         self._members = members
@@ -89,6 +90,10 @@ class Screening:
         if len(answered) >= ANSWERS:
             return False
         if any(self._unconfirmed(link.channel) for link in answered):
+            return True
+        # A node that has lost its database knows the keys of the members, but not their rows.
+        keys = {self._trust.key, *map(self._key, answered)}
+        if self._members.blank is not None and not self._trust.members <= keys:
             return True
         others = {member.node_id for member in self._members.others(now.wall_ms)}
         others -= {link.peer_id for link in answered}

@@ -29,8 +29,8 @@ from a member. Such a chain counts for that link alone, and only while none of i
 to be expelled. It is never merged, or an expelled node could admit others by it. The statements
 arrive with `_keys`, after the link was screened (see screening).
 
-An expelled node can't be told from a successor without an informed member. So a node that was told
-of its own expulsion stores that, and says it in its row. It shows no chain, nor do those it admits.
+An expelled node can't be told from a successor without an informed member. So a node that learns
+of its expulsion stores that, and says it in its row. It shows no chain, nor do those it admits.
 """
 
 import json

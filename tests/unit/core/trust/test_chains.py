@@ -6,6 +6,7 @@ import pytest
 from support.keyed import Keyed
 from support.scenes import NOW, WALL, Line, at, finished, put
 
+from scuttled.core.membership.membership import Blank
 from scuttled.core.protocol.codec import HELLO_BYTES_MAX, encode
 from scuttled.core.protocol.handshake import Channel
 from scuttled.core.protocol.host import End
@@ -146,6 +147,21 @@ def test_an_informed_successor_keeps_out_an_expelled_node_that_came_first(comes)
     assert "was expelled" in bad_line.links[1].ended.text
     assert not off.node.models["default"].keys()
     assert off.members() == {off.key, good.key}
+
+
+def test_a_node_that_has_lost_its_database_waits_for_other_members():
+    before, first, expelled = generations(1)
+    before.hears(first)
+    lost = Keyed(1)
+    lost.trust.recover(
+        [(each.slot, each.payload.decode()) for each in before.trust.statements], WALL
+    )
+    lost.node.catch_up.begin(is_recorded=True)
+    assert lost.node.members.blank is Blank.SEEKING
+    expel(first, expelled)
+    put(expelled.node.models["default"], "theirs")
+    end_screening(lost, connect(expelled, lost), connect(first, lost))
+    assert not lost.node.models["default"].keys()
 
 
 def test_only_signed_statements_are_recovered():
