@@ -22,8 +22,9 @@ the same bytes at the same times, in any process.
 *The life of a fleet* (`--scenarios`) is a second kind of run. It is judged only by what users see.
 
     ledger     records the requests of clients and their answers, and judges the result;
-               service_ledger does so for service discovery
+               service_ledger does so for service discovery, line_ledger for bad lines
     scenarios  the operator, who adds, retires and restores machines
+    remote     the stories of machines that are behind a bad line, or stay off
     members    daemons, library programs and npm peers, by their public interfaces
     site       their machines and network
 

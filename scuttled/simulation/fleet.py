@@ -41,6 +41,7 @@ KEEP_DELETED_S = 1.0
 # `keep_deleted` is also the time after which peers confirm a clock. As by default, that has to be
 # longer than it takes to find a member down.
 CONFIRMING_S = 12.0
+COLLECTED_S = 2.5  # a deletion is usually cleaned up after this time
 WEEK_S = 7 * 86_400.0
 # Every 30 to 60 s a daemon dials one member that it has lost, which may be a retired one.
 LINK_PATIENCE_S = 600.0
@@ -229,6 +230,16 @@ class Fleet:
         await self._stop(old)
         await trio.sleep(0.1)  # the others notice that
         await self._forget(old)
+
+    async def _shrink(self, count: int) -> list[DaemonMember]:
+        """Retire all daemons except `count` that have a disk, and return those."""
+        while len(disks := [daemon for daemon in self.daemons if not daemon.memory]) < count:
+            await self._add(self.daemons)
+            await self._check()
+        for daemon in [daemon for daemon in self.daemons if daemon not in disks[:count]]:
+            await self._retire(daemon)
+        await self._check()
+        return disks[:count]
 
     async def _forget(self, old: DaemonMember) -> None:
         self.daemons.remove(old)

@@ -23,7 +23,7 @@ minutes to find each other. `Ledger.judge_status` limits how long one may wait u
 `Ledger.judge_history` demands that each line of a daemon's history matches two writes and their
 times, with no write of that daemon in between. The history has to contain each value that the
 daemon wrote and no longer shows. Wrong clocks and restored disks reduce this to the values.
-`Ledger.services` judges service discovery.
+`Ledger.services` judges service discovery, and `line_ledger` bad lines and members that stay off.
 
 EXCEPTIONS lists all that is allowed beyond this. The code cites them by name. With `unchecked` or a
 program, a write that has outlived a deletion may show on only some members.
@@ -183,7 +183,8 @@ class Split:
     outsiders: set[str] = field(default_factory=set)  # had not joined yet, or are programs
     has_merged: bool = False  # a second cluster or a program brought its own deletions
     is_restamped: bool = False  # `scuttled restamp` was run before all were in step again
-    set_back: set[str] = field(default_factory=set)  # their state was replaced by an older one
+    # Their state was replaced by an older one, or the others had no memory to wait for them.
+    outdated: set[str] = field(default_factory=set)
 
 
 class Ledger:
@@ -314,9 +315,13 @@ class Ledger:
     def set_back(self, member: str, copy: Holdings) -> None:
         """Record that the state of a member was replaced by a copy."""
         self.holdings[member] = copy
-        self.split()
-        self._splits[-1].set_back.add(member)
+        self.rejoins(member)
         self._had_losses.add(member)
+
+    def rejoins(self, member: str) -> None:
+        """Record that a member may lack deletions that the others have cleaned up."""
+        self.split()
+        self._splits[-1].outdated.add(member)
 
     def killed(self, member: str) -> None:
         holdings, saved = self.holdings[member], self.copy(member, "running")
@@ -661,7 +666,7 @@ class Ledger:
             )
             or any(clock.until_s >= since_s for clock in self._clocks)
             or any(
-                member in split.outsiders | split.set_back
+                member in split.outsiders | split.outdated
                 or split.has_merged
                 or self._may_have_forgotten(split)
                 for split in self._splits

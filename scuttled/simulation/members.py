@@ -30,6 +30,7 @@ from scuttled.library.persistence import StateDirectory
 from scuttled.library.replicate import replicate
 from scuttled.simulation.history import Violation
 from scuttled.simulation.ledger import Status, View, Write
+from scuttled.simulation.network import Line
 from scuttled.simulation.service_ledger import SHARED
 from scuttled.simulation.workload import ControlClient, Disconnected
 
@@ -37,6 +38,7 @@ MAP, COUNTER, EVENTS = "conf", "hits", "events"
 EVENT_NAME = "deploy"
 REDIAL_S = 0.5
 ANSWER_S = 120.0  # only a daemon that hangs takes this long
+DEAD = ("silent", "away", "forgotten")  # states in `members`
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -50,6 +52,8 @@ class Settings(NamedTuple):
     compares: bool  # whether they compare their content in the background
     keep_deleted_s: float
     max_clock_skew_s: float = 5.0
+    max_size: int = 10**9
+    metered: str = ""  # the one machine with `gossip.metered`
 
 
 class Site(Protocol):
@@ -89,6 +93,9 @@ class Site(Protocol):
 
     def reconnect(self, names: Sequence[str]) -> None:
         """Undo `cut_off`."""
+
+    def lay_line(self, name: str, line: Line) -> None:
+        """Break the connections of a machine, and lead all later ones over `line`."""
 
     def true_s(self) -> float:
         """Return the time of a wall clock that is right."""
@@ -246,6 +253,33 @@ class DaemonMember(Member):
         is_ready = fields.get("ready", has_caught_up)
         missing = fields.get("catch_up", {}).get("missing", "")
         return Status(fields["uptime_s"], is_ready, has_caught_up, missing, fields["problems"])
+
+    async def dead(self) -> set[str]:
+        """Return the names that `members` shows only as dead."""
+        rows = (await self.ask("members", survey=False))["members"]
+        alive = {row["name"] for row in rows if row["state"] not in DEAD}
+        return {row["name"] for row in rows} - alive
+
+    async def _stream(self, op: str, **fields: Any) -> tuple[list[Any], protocol.Message]:
+        """Return the rows of a stream, and its last message."""
+        rows: list[Any] = []
+        with trio.move_on_after(ANSWER_S), suppress(Disconnected):
+            message = await self._client.request(op, **fields)
+            while "end" not in message and "error" not in message:
+                rows += message.get("rows", ())
+                message = await self._client.receive()
+            return rows, message
+        raise Violation(f"{self} did not answer `{op}`")
+
+    async def count(self, model: str, prefix: str) -> int:
+        """Return the number of keys with a prefix, or 0 if the model is missing."""
+        _, last = await self._stream("tally", model=model, pattern=prefix)
+        return int(last["end"]["count"]) if "end" in last else 0
+
+    async def items(self, model: str) -> dict[str, bytes]:
+        """Return all keys of a map of any size, or none if it is missing."""
+        rows, _ = await self._stream("list", model=model, values=True)
+        return {row[0]: row[2] for row in rows}
 
     async def call(self, model: str, operation: str, *args: object) -> Any:
         return (await self.ask("call", model=model, operation=operation, args=args))["result"]

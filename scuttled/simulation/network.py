@@ -12,6 +12,9 @@ frame.
 A lost packet delays its stream, as with TCP: it is sent again after RETRANSMIT_S, and that time
 doubles with each further loss. Real TCP often recovers sooner, when later packets arrive.
 
+A `Line` is the uplink of one machine. All its connections share one rate and one queue in each
+direction.
+
 Signatures and TLS are replaced by cheap stand-ins with the same guarantees. A signature is a keyed
 hash. Only the `KeyIssuer` of the run knows the seed of each key, so no machine can sign for
 another. A handshake exchanges the two keys over the stream. The simulation assumes that real TLS
@@ -46,6 +49,8 @@ SLOW_BYTES_MIN = 1000
 PACKET_BYTES = 1220
 RETRANSMIT_S = 0.2  # as in Linux
 RETRANSMIT_SYN_S = 1.0  # the same while a connection is opened
+QUEUE_S = 1.0  # a line queues this much of its traffic
+LINE_PIECE_S = 0.25  # and delivers it in pieces of this length
 BACKLOG = 64  # connections that wait to be accepted
 # Probability that a stream with free space accepts data without waiting.
 READY_PROBABILITY = 0.7
@@ -180,6 +185,82 @@ class Pipe:
             self.writable.wake()
 
 
+@dataclass(slots=True)
+class Lane:
+    """One direction of a line."""
+
+    bytes_per_s: float
+    delay_s: float
+    free_s: float = 0.0  # when its queue will be empty
+    carried: int = 0  # bytes that have arrived
+    pipes: "list[LinePipe]" = field(default_factory=list)
+
+
+class Line:
+    """A slow and distant line between one machine and all others."""
+
+    def __init__(self, bytes_per_s: float, round_trip_s: float, has_nat: bool) -> None:
+        self.round_trip_s = round_trip_s
+        self.has_nat = has_nat  # the machine can't be dialled
+        self.inward = Lane(bytes_per_s, round_trip_s / 2)
+        self.outward = Lane(bytes_per_s, round_trip_s / 2)
+        self.connections = 0  # how many were opened so far
+
+    def stall(self, duration_s: float, rng: random.Random) -> None:
+        """Hold up one of the connections in both directions, as lost packets do."""
+        pairs = zip(self.inward.pipes, self.outward.pipes, strict=True)
+        if working := [pair for pair in pairs if not any(p.ended or p.broken for p in pair)]:
+            for pipe in rng.choice(working):
+                pipe.stall(duration_s)
+
+
+class LinePipe(Pipe):
+    """A pipe on a line. Data waits in the sender's socket until it is this pipe's turn.
+
+    As with TCP, the pipes that have data share the line's queue equally.
+    """
+
+    def __init__(self, route: Route, rng: random.Random, on_data: OnData, lane: Lane) -> None:
+        super().__init__(route, rng, on_data)
+        self._lane = lane
+        self._unsent = bytearray()  # it is empty unless pieces are on their way
+        lane.pipes.append(self)
+
+    def push(self, data: bytes) -> None:
+        self._unsent += data
+        self.size += len(data)
+        self._transmit()
+
+    def _transmit(self) -> None:
+        lane = self._lane
+        busy = sum(bool(pipe.size) and not pipe.broken for pipe in lane.pipes)
+        window = lane.bytes_per_s * (lane.delay_s + QUEUE_S) / max(busy, 1)
+        while self._unsent and self.size - len(self._unsent) < window and not self.broken:
+            piece = bytes(self._unsent[: round(lane.bytes_per_s * LINE_PIECE_S)])
+            del self._unsent[: len(piece)]
+            lane.free_s = max(lane.free_s, trio.current_time()) + len(piece) / lane.bytes_per_s
+            self._last_arrival_s = max(self._last_arrival_s, lane.free_s + lane.delay_s)
+            self._pieces.append((self._last_arrival_s, piece))
+        self._read_scope.deadline = self._due_s()
+
+    async def pull(self) -> bytes:
+        data = await super().pull()
+        self._lane.carried += len(data)
+        self._transmit()
+        return data
+
+    def stall(self, duration_s: float) -> None:
+        until_s = trio.current_time() + duration_s
+        self._pieces = deque((max(due_s, until_s), data) for due_s, data in self._pieces)
+        self._last_arrival_s = max(self._last_arrival_s, until_s)
+
+    def cut(self) -> None:
+        """Break the pipe. All data in flight is lost."""
+        self._pieces.clear()
+        self._unsent.clear()
+        super().cut()
+
+
 class SimulatedStream(trio.abc.HalfCloseableStream):
     """One end of a connection."""
 
@@ -301,6 +382,7 @@ class Network:
         # For each name from `name_for`: the machine that dials it, and the one it should lead to.
         self.aliases: dict[str, tuple[str, str]] = {}
         self.routes: dict[tuple[str, str], Route] = {}
+        self.lines: dict[str, Line] = {}  # by the machine behind each
         # The key is (dialler, listener, number).
         self.connections: dict[tuple[str, str, int], tuple[Pipe, Pipe]] = {}
         self._count = 0
@@ -335,20 +417,30 @@ class Network:
         forward = self.route(source, target)
         backward = self.route(target, source)
         lost_s = sum(way.resending_s(1, self.rng, RETRANSMIT_SYN_S) for way in (forward, backward))
+        line = self.lines.get(source) or self.lines.get(target)
+        lost_s += 2 * line.round_trip_s if line else 0.0  # for the handshakes of TCP and TLS
         await trio.sleep(self.rng.uniform(0, forward.delay_s + backward.delay_s) + lost_s)
-        if forward.blocks or backward.blocks:
+        if forward.blocks or backward.blocks or (line and line.has_nat and target in self.lines):
             await trio.sleep_forever()
         if (listener := self.listeners.get(target)) is None:
             raise _refused()
         for key, pipes in list(self.connections.items()):
             if all(pipe.ended or pipe.broken for pipe in pipes):
                 del self.connections[key]
-        outgoing = Pipe(forward, self.rng, lambda data: self.on_data(f"{source}>{target}", data))
-        incoming = Pipe(backward, self.rng, lambda data: self.on_data(f"{target}>{source}", data))
+        outgoing, incoming = self._pipe(source, target, line), self._pipe(target, source, line)
+        if line:
+            line.connections += 1
         listener.enqueue(SimulatedStream(incoming, outgoing, source))
         self._count += 1
         self.connections[source, target, self._count] = outgoing, incoming
         return SimulatedStream(outgoing, incoming, target)
+
+    def _pipe(self, source: str, target: str, line: Line | None) -> Pipe:
+        route, on_data = self.route(source, target), partial(self.on_data, f"{source}>{target}")
+        if line is None:
+            return Pipe(route, self.rng, on_data)
+        lane = line.outward if self.lines.get(source) is line else line.inward
+        return LinePipe(route, self.rng, on_data, lane)
 
     def cut(self, key: tuple[str, str, int]) -> None:
         for pipe in self.connections.pop(key):

@@ -19,7 +19,7 @@ import trio.testing
 
 from scuttled.errors import UsageError
 from scuttled.simulation import ledger as checks
-from scuttled.simulation.fleet import WEEK_S, Fleet
+from scuttled.simulation.fleet import COLLECTED_S, WEEK_S
 from scuttled.simulation.history import Violation
 from scuttled.simulation.ledger import View, Write
 from scuttled.simulation.machine import PAGE_BYTES, Disk
@@ -33,6 +33,7 @@ from scuttled.simulation.members import (
     Program,
     Site,
 )
+from scuttled.simulation.remote import RemoteFleet
 from scuttled.simulation.service_ledger import LONG_BEFORE_S
 from scuttled.storage.directory import FILE
 
@@ -63,12 +64,18 @@ INCIDENTS = {
     "diskless": "only one machine has a disk, and its peers are restarted",
     "damage": "a machine starts with a damaged database, while it is cut off",
 }
-# These come last, when each machine has got a server that clients look up.
+# These come next, when each machine has got a server that clients look up.
 SERVICES = {
     "rollout": "daemons restart one by one while their servers run, and one is cut off",
     "turnover": "all machines with servers are replaced again and again, and few are forgotten",
 }
-STORIES = ROUTINES | INCIDENTS | SERVICES
+# These come last, because their faults never end.
+REMOTE = {
+    "edge": "a machine joins or returns over a slow line that drops, and much data has to cross it",
+    "transfer": "a large import crosses such a line, in either direction",
+    "absent": "a member stays off, while keys expire on machines with a small max_size",
+}
+STORIES = ROUTINES | INCIDENTS | SERVICES | REMOTE
 # These apply to the whole run.
 HABITS = {
     "deleting": "clients delete keys and drop the map at any time",
@@ -88,13 +95,13 @@ LEAPS_S = (60.0, 3600.0, 365 * 86_400.0, -60.0, -3600.0, -365 * 86_400.0)
 OLD_DATES_S = (-7200.0, -30 * 86_400.0, checks.UNSET_S)
 NEW_DATES_S = (3600.0, 365 * 86_400.0)
 NTP_S = (3.0, 20.0)  # how long after a boot the clocks are corrected
-COLLECTED_S = 2.5  # a deletion is usually cleaned up after this time
 FORGOTTEN_S = 9.0  # the same, if a member has to be found silent and be forgotten first
 UNLISTED_S = 200.0  # a silent node without a disk has left the list of members by then
 PATIENCE_S = 90.0  # peers are redialled after up to 30 s, and repair differences within a minute
 NESTING = 0.25  # probability that a scenario contains another one
 INCIDENT = 0.3  # probability that a random run has an incident
 SERVICE = 0.05  # the same for each story of services
+REMOTENESS = 0.2  # the same for one of the stories of remote machines
 GENERATIONS = 2
 GENERATION_S = 240.0  # all three machines are replaced in this time, more than a minute apart
 HEALED_S = 12.0  # after the links are back, all know who is up and who is not
@@ -120,10 +127,12 @@ def drawn_scenarios(rng: random.Random) -> tuple[str, ...]:
         stories[0] = spare.choice(list(INCIDENTS))
     habits += [check for check in CHECKS if spare.random() < 0.4]
     stories += [story for story in SERVICES if spare.random() < SERVICE]
+    if spare.random() < REMOTENESS:
+        stories += spare.choices(list(REMOTE), weights=(2, 2, 1))
     return named_scenarios([*stories, *habits])
 
 
-class Operator(Fleet):
+class Operator(RemoteFleet):
     """Plays the life of one fleet on a site."""
 
     def __init__(self, site: Site, rng: random.Random, scenarios: Collection[str]) -> None:
@@ -157,6 +166,9 @@ class Operator(Fleet):
                 await self._check()
                 await self._check_histories()
                 await self._play_services()
+                for name in REMOTE:
+                    if name in self.scenarios:
+                        await self._play(name)
                 self._nursery.cancel_scope.cancel()
         finally:
             for guest in self.guests:
@@ -493,16 +505,6 @@ class Operator(Fleet):
 
     # --- incidents ---
 
-    async def _shrink(self, count: int) -> list[DaemonMember]:
-        """Retire all daemons except `count` that have a disk, and return those."""
-        while len(disks := [daemon for daemon in self.daemons if not daemon.memory]) < count:
-            await self._add(self.daemons)
-            await self._check()
-        for daemon in [daemon for daemon in self.daemons if daemon not in disks[:count]]:
-            await self._retire(daemon)
-        await self._check()
-        return disks[:count]
-
     async def _start_all(self) -> None:
         for daemon in self.daemons:
             if not daemon.is_running:
@@ -662,6 +664,10 @@ class Operator(Fleet):
         for name in stories:
             await self._play(name)
         await self._check()
+        for daemon in self.daemons:
+            await daemon.disconnect()  # its server ends, and so do the look-ups
+        for daemon in self.daemons:
+            await self._connect(daemon)
 
     async def rollout(self) -> None:
         for daemon in self.rng.sample(self.daemons, len(self.daemons)):

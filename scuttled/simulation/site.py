@@ -35,6 +35,7 @@ from scuttled.simulation.history import Violation
 from scuttled.simulation.ledger import UNSAVED_S
 from scuttled.simulation.machine import Disk, VirtualEnvironment
 from scuttled.simulation.members import EVENTS, MAP, Settings
+from scuttled.simulation.network import Line
 from scuttled.simulation.world import EPOCH_MS, STEP_S, World
 from scuttled.system.error_text import first_error
 from scuttled.system.signals import Signals
@@ -234,6 +235,7 @@ class VirtualSite:
             advertise=name, socket="", links=settings.links, insecure=True,
             npm=tuple(bridges) if settings.npm else (), forget_after_s=settings.forget_after_s,
             keep_deleted_s=settings.keep_deleted_s, max_clock_skew_s=settings.max_clock_skew_s,
+            max_size=settings.max_size, metered=settings.metered == name,
         )  # fmt: skip
         await self._run(name, config, settings)
 
@@ -299,6 +301,10 @@ class VirtualSite:
 
     def reconnect(self, names: Sequence[str]) -> None:
         self._cuts.remove(set(names))
+
+    def lay_line(self, name: str, line: Line) -> None:
+        self.world.network.lines[name] = line
+        self._break(lambda *ends: name in ends)
 
     def true_s(self) -> float:
         return EPOCH_MS / 1000 + trio.current_time()
