@@ -31,7 +31,9 @@ from scuttled.core.protocol.messages import (
     METERED,
     RESUMES,
     ZLIB,
+    Admission,
     Beat,
+    Chain,
     ClockMessage,
     Delta,
     FoldMessage,
@@ -183,7 +185,7 @@ def made_up():
 
 
 def on_a_narrow_line():
-    """A metered dialler resumes a transfer, asks to wait, and sends pieces, also compressed."""
+    """A metered dialler resumes a transfer, asks to wait, and sends pieces, packed or a chain."""
     plain = (CORPUS / "link" / "plain-dialler").read_bytes()
     hello = codec.decode(plain[4 : 4 + int.from_bytes(plain[:4], "big")])
     source = Source(hello.node_id + bytes(4))
@@ -193,12 +195,14 @@ def on_a_narrow_line():
         ClockMessage("default", "map", {}, {}, 1, resume=Resume(hello.wall_ms, 1, 2)),
         Wait("default", 1, (source,)),
         *(Delta("default", 1, [], n, None, False, 7, 1, each) for n, each in enumerate(pieces)),
-        Wait("default", 1, ()),
+        Wait("default", 1, (), (hello.node_id,)),
     ]
     greeting = codec.encode(hello._replace(features=(*hello.features, RESUMES, ZLIB, METERED)))
     frames = b"".join(map(codec.encode, messages))
     keep("link", "resuming-dialler", greeting + frames)
     keep("link", "packing-dialler", greeting + codec.pack(frames))
+    admission = Admission("admit", bytes(32), b"s" * 32, b"edge", hello.wall_ms, bytes(64))
+    keep("link", "chaining-dialler", greeting + codec.encode(Chain((admission,) * 2)))
 
 
 def states(fleet):

@@ -96,6 +96,12 @@ class LinkState:
         """True if the peer is a program of the library, not a daemon."""
         return self.supports(DONE)
 
+    @property
+    def is_near(self) -> bool:
+        """True if the link is known to be fast, and updates go both ways between daemons."""
+        is_fast = self.window.base_rtt_s > 0 and not self.window.is_slow
+        return is_fast and self.sends and self.receives and not self.is_program
+
     def supports(self, feature: str) -> bool:
         """Return whether the peer supports a feature."""
         return self.peer is not None and feature in self.peer.features

@@ -78,6 +78,7 @@ BOTTLENECKS_MAX = 16  # of one data type
 PEERS_MAX = 1 << 16
 CHAIN_MAX = 150  # admissions in all CHAINs of a link
 CHAIN_PART_MAX = 3  # in one of them: with the longest names, they fit into a frame before HELLO
+SITE_MAX = 32  # nodes that one WAIT names
 MISSING_MAX = 1024  # members that one QUERY names, or one RESPONSE vouches for
 
 Times = dict[Source, int]
@@ -295,6 +296,8 @@ class Wait(NamedTuple):
     model: str
     round: int
     sources: Annotated[tuple[Source, ...], SOURCES_MAX]  # a fold stands for its list
+    # For a snapshot that goes on: the sender of this message, and its peers on fast links.
+    site: Annotated[tuple[NodeId, ...], SITE_MAX] = ()
 
 
 class PaceMessage(NamedTuple):

@@ -131,8 +131,8 @@ class Sender:
         self.left = 0
         # The sources of the peer's WAIT, as a clock that covers all their updates.
         self._elsewhere: Clock | None = None
-        # True if the cursor has stopped at such an update. The updates of other sources below
-        # `_beside` were sent early.
+        # True if the cursor has stopped at an update of such a source. The updates of other sources
+        # below `_beside` were sent early.
         self.waits = False
         self._beside = 0
         # The large update at which `_take` has stopped, if any.
@@ -552,6 +552,8 @@ class Sender:
             times = dict.fromkeys(message.sources, TIMESTAMP_MAX)
             self._elsewhere = Clock(times, self.model.folds) if times else None
             self.waits = self.mode is Sending.SNAPSHOT and bool(times)
+            if self._transfer is not None:
+                self._transfer.site = frozenset(message.site)
 
     def merge_peer_clock(self, times: dict[Source, int]) -> None:
         """Merge `times`, which the peer reported as covered, into what is known of it.

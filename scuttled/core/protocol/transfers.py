@@ -19,6 +19,11 @@ A snapshot has one more condition. The receiver has gathered values that may be 
 returns, so it needs the tombstones that were written since. The sender does not collect for HOLD_S
 after the link has ended. If it has collected one that was not sent, the transfer starts again.
 
+The parts of a snapshot are not passed on, so neighbours that all need it never see duplicates.
+Instead, a receiver names its *site* in a WAIT: itself, and its peers on fast links. Of receivers
+whose sites overlap, only the one that has come furthest gets the snapshot at full speed. The others
+then get the state from that one.
+
 docs/internals/protocol.md has the argument that clocks stay truthful.
 """
 
@@ -32,6 +37,7 @@ from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import NodeId
 
 HOLD_S = 600.0  # for which a snapshot without a link keeps its model from collecting tombstones
+LEAD_S = 30.0  # for which a snapshot without a link keeps its lead in its site
 PEERS_MAX = 512  # without a link, whose transfers are kept; beyond that, the oldest are forgotten
 
 
@@ -45,6 +51,8 @@ class Outgoing:
         # it from a state that this machine was set back from.
         self.sent_to = 0
         self.carried = 0  # bytes sent since the peer last had everything
+        # What the receiver of a snapshot has named last. Empty while it has asked for a pause.
+        self.site: frozenset[NodeId] = frozenset()
         self._log = ref(log)
         # Tombstones below this position had replaced their values before the first frame was sent.
         self._began_at = log.end
@@ -114,6 +122,20 @@ class TransferTable:
             return 0
         sent = sum(transfer.carried for transfer in transfers.outgoing.values())
         return sent + sum(transfer.carried for transfer in transfers.incoming.values())
+
+    def is_second(self, node_id: NodeId, name: str) -> bool:
+        """Return whether the snapshot for another node of that peer's site has come further."""
+        transfers = self._peers.get(node_id)
+        ours = transfers.outgoing.get(name) if transfers else None
+        if ours is None or not ours.site:
+            return False
+        return any(
+            (other := rival.outgoing.get(name)) is not None
+            and not other.site.isdisjoint(ours.site)
+            and (other.carried, other_id) > (ours.carried, node_id)
+            and self._now_s < rival.linked_s + LEAD_S
+            for other_id, rival in self._peers.items()
+        )
 
     def needs_tombstones(self, name: str) -> bool:
         """Return whether collecting in a model may make a snapshot start again."""

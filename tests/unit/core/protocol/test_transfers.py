@@ -10,7 +10,7 @@ from support.scenes import NOW, WALL, a_node, at, default, delete, linked, sourc
 from scuttled.core.protocol import transfers
 from scuttled.core.protocol.codec import encode
 from scuttled.core.protocol.messages import RESUMES, Delta, Piece, Resume
-from scuttled.core.protocol.transfers import HOLD_S, Outgoing
+from scuttled.core.protocol.transfers import HOLD_S, LEAD_S, Outgoing
 from scuttled.errors import RemoteProtocolError
 
 KINDS = pytest.mark.parametrize("is_snapshot", [False, True], ids=["deltas", "snapshot"])
@@ -68,6 +68,33 @@ def test_a_value_that_fits_into_no_link_arrives(servers, is_snapshot):
     links = site.flap(up_s=10, links_max=5)
     assert links >= 3
     assert site.down < 850_000 + links * (servers - 1) * 45_000
+
+
+def uploading(site):
+    site.edge.members.model.was_linked = True
+    filled(site.edge, 600, is_snapshot=True)
+    site.dial()
+    return site
+
+
+def test_a_snapshot_for_three_neighbours_crosses_the_line_once():
+    site = uploading(Site(3))
+    assert site.run(30, until=site.is_agreed)
+    assert site.up < 1.25 * 600_000
+
+
+def test_a_neighbour_takes_over_a_snapshot_when_the_first_link_ends():
+    site = uploading(Site(2))
+    site.run(10)
+    site.drop(max(site.lines, key=lambda line: line.links[0].bytes_out))
+    assert site.run(LEAD_S + 30, until=site.is_agreed)
+
+
+def test_receivers_that_are_not_linked_get_a_snapshot_side_by_side():
+    site = Site(2)
+    site.lan.pop().hang_up()
+    uploading(site).run(20)
+    assert min(line.links[0].bytes_out for line in site.lines) > 250_000
 
 
 def test_a_flag_does_not_wait_for_a_large_value():
