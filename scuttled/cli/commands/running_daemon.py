@@ -281,9 +281,9 @@ def leave(settings: Settings) -> None:
     wait_s = settings.wait_s(_HAND_OVER_S)
     wait_ms = max(round(wait_s * 1000), 1)
     with settings.connect() as client:
-        answer = client.request("leave", wait_s=wait_s + _LEAVE_MARGIN_S, wait_ms=wait_ms)
-    settings.done(f"notified {counted(answer['peers'], 'peer')}; the daemon is stopping", **answer)
-    if warning := answer.get("warning"):
+        left = client.request("leave", wait_s=wait_s + _LEAVE_MARGIN_S, wait_ms=wait_ms)
+    settings.done(f"notified {counted(left['peers'], 'peer')}; the daemon is stopping", **left)
+    if warning := left.get("warning"):
         output.say(f"scuttled: warning: {warning}")
 
 
