@@ -92,7 +92,7 @@ async def test_no_stranger_makes_a_node_give_up_encryption(apart, how):
 async def test_a_peer_that_has_forgotten_the_key_is_linked_in_the_clear(apart):
     """It has a new state directory and its old key, which no other node could prove by TLS."""
     a, b = Keyed(1, insecure=True), Keyed(2, insecure=True)
-    b.invites(a)
+    a.invites(b)  # otherwise a could show a chain that begins with that key
     await in_the_clear_after(a, b, Keyed(2, insecure=True))
 
 
