@@ -85,6 +85,16 @@ KEPT = {
     "the survivor of a pair kept a drop from its replacement": (1, "replacement"),
     "the restart of a peer without a disk reset a watch": (1, "diskless watching"),
     "a daemon with a damaged database said that it had caught up": (2, "damage"),
+    # Release 619e3e36 fails these.
+    "a catch-up began again after each drop of the line": (8, "edge"),
+    "a machine was ready with a tenth of the keys": (4, "edge"),
+    "a machine with a full line declared a server dead": (13, "transfer"),
+    "a member that was off let expired keys fill the others": (2, "absent"),
+    # These lines carried more than one copy.
+    "each server of a site got a whole state": (36, "edge deleting ttl"),
+    "the same, with drops": (22, "edge deleting ttl"),
+    "a new link sent duplicates until it had filled a distant line": (49, "edge deleting ttl"),
+    "the server that had sent most was dialled last": (27, "transfer deleting ttl"),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,

@@ -4,6 +4,7 @@ import random
 import re
 
 import pytest
+import trio
 from support.waiting import until
 
 from scuttled.api.limits import REDIAL_S
@@ -106,3 +107,48 @@ def test_a_metered_machine_finds_another_link_when_its_peer_falls_silent(fleet, 
     servers[0].pause()
     servers[1].cli("set", "k", "v")
     edge.wait("--key", "k", timeout_s=55)
+
+
+def test_a_metered_gateway_finds_a_server_soon_after_its_line_is_back(fleet, monkeypatch):
+    servers = fleet.cluster(2)
+    connect = fleet.network.connect
+
+    async def through_nat(source, target):
+        if source == servers[1].address:
+            await trio.sleep_forever()
+        return await connect(source, target)
+
+    monkeypatch.setattr(fleet.network, "connect", through_nat)
+    for number, name in enumerate(("gateway", "inside"), 1):
+        fleet.addresses[name] = f"10.0.9.{number}:7960"
+    gateway = fleet.daemon("gateway", peers=["n0", "inside"], args=["--insecure"], env=METERED)
+    inside = fleet.daemon("inside", args=["--insecure"], start=False)
+    for way in fleet.ways(inside, *servers):
+        way.block()
+    inside.start()
+    fleet.time.sleep(20)
+    line = fleet.ways(gateway, *servers)
+    for way in line:
+        way.block()
+    servers[0].stop()
+    fleet.time.sleep(120)
+    for way in line:
+        way.heal()
+    servers[1].cli("set", "k", "v")
+    inside.wait("--key", "k", timeout_s=100)
+
+
+def test_links_that_drop_during_a_catch_up_of_several_models_are_no_problem(fleet, pair):
+    server, edge = pair
+    for name in ("second", "third"):
+        server.set_many(noise(300), name)
+    edge.start()
+
+    async def cut():
+        fleet.network.cut_all(edge.address)
+
+    for _ in range(8):
+        fleet.time.sleep(5)
+        fleet.time.do(cut)
+        for daemon in pair:
+            assert not any("without progress" in each for each in daemon.ask("status")["problems"])

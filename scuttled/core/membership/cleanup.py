@@ -227,7 +227,7 @@ class Cleanup:
                 session = link.exchange.sessions.get(model.name)
                 if session is None or not session.open:
                     return None
-                clocks.append(session.sender.confirmed)
+                clocks.append(session.settled)
         durable = model.durable_clock
 
         @cache

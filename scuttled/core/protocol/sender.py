@@ -59,6 +59,7 @@ from scuttled.core.replica.update import (
     Source,
     Stamp,
     stamp,
+    timestamp_of,
 )
 from scuttled.core.replica.version_vector import Clock
 
@@ -104,8 +105,7 @@ class Sender:
         self.cursor = model.log.origin
         # The clock of the peer, advanced by our commits. Updates that it covers are not sent.
         self.theirs = Clock(folds=model.folds)
-        # The clock that the peer itself reported on this link, by CLOCK, commit or HAVE. All that
-        # it sends later is consistent with it, so this node may forget deletions that it covers.
+        # The clock that the peer itself reported on this link, by CLOCK, commit or HAVE.
         self.confirmed = Clock(folds=model.folds)
         # The peer has the model's folds below this index, and those with these names.
         self._folds_sent = 0
@@ -156,6 +156,7 @@ class Sender:
         self._resume = None if message.whole else message.resume
         self._transfer = self._elsewhere = None
         self.left = self._beside = self._pieces_sent = self._newest_to = 0
+        self._large = None
         self.waits = False
 
     def hold_commits(self) -> None:
@@ -246,7 +247,7 @@ class Sender:
         # Half of the frame goes to the updates that have waited longest, half to the newest ones,
         # and what these leave goes to the waiting ones again. So no update starves, and a watcher
         # at a peer far behind still sees current changes.
-        size = self._take(runs, stop, bytes_max // 2)
+        size = 0 if self._goes_on_with_pieces else self._take(runs, stop, bytes_max // 2)
         piece = None
         if self._pieces_sent and self._pieces_at != self.cursor:  # that update was superseded
             self._pieces_sent, needs_ack = 0, True
@@ -303,12 +304,25 @@ class Sender:
         transfer = (self._transfers or {}).get(self.model.name)
         if resume is None or transfer is None:
             return False
-        if not transfer.continues(resume, self.model.log, is_snapshot=is_snapshot):
+        if not transfer.continues(resume, self.model, is_snapshot=is_snapshot):
             return False
         self._transfer = transfer
         self.cursor = max(self.cursor, resume.cursor)
         self._pieces_at, self._pieces_sent = resume.cursor, resume.offset
         return True
+
+    @property
+    def _goes_on_with_pieces(self) -> bool:
+        """True if the last frame had a piece of an update that the peer still needs from here.
+
+        It is completed even if it was replaced since. Otherwise a value that is rewritten faster
+        than the line carries it would never arrive. See `Session.settled` for why that is safe.
+        """
+        if self._large is None or not self._pieces_sent or self._pieces_at != self.cursor:
+            return False
+        record, source = self._large
+        is_put_off = self._elsewhere is not None and self._elsewhere[source]
+        return not (is_put_off or self.theirs.covers(source, timestamp_of(record)))
 
     def _next_piece(self, entry: Entry, bytes_max: int) -> Piece:
         """Return the next piece of the update at the cursor. The last one moves the cursor on."""
@@ -331,14 +345,24 @@ class Sender:
             # The wall clock makes the number differ from those of a state that was set back.
             last = self._transfers.get(self.model.name)
             number = max(now.wall_ms, last.number + 1 if last else 1)
-            self._transfer = Outgoing(number, log, is_snapshot=self.mode is Sending.SNAPSHOT)
+            self._transfer = Outgoing(number, self.model, is_snapshot=self.mode is Sending.SNAPSHOT)
             self._transfers[self.model.name] = self._transfer
         transfer = self._transfer
         transfer.sent_to = max(transfer.sent_to, self.cursor)
         transfer.carried = transfer.carried + size if has_backlog else 0
-        is_counted = has_backlog and self.flight.window.is_narrow
-        self.left = log.count_between(self.cursor, stop) if is_counted else 0
+        transfer.is_narrow = has_backlog and self._is_narrow
+        self.left = log.count_between(self.cursor, stop) if transfer.is_narrow else 0
         return transfer.number
+
+    @property
+    def _is_narrow(self) -> bool:
+        """True if the line is narrow, or was in this transfer and is not known to be fast now.
+
+        A new link takes several round trips to fill a distant line.
+        """
+        window = self.flight.window
+        was_narrow = self._transfer is not None and self._transfer.is_narrow
+        return window.is_narrow or (was_narrow and (window.is_slow or not window.base_rtt_s))
 
     def skip_known(self) -> None:
         """Move the cursor past entries that the peer reports to have. Nothing is sent.
@@ -366,7 +390,7 @@ class Sender:
         log = self.model.log
         skips = self._skips
         theirs = self.theirs
-        may_wait = self.mode is Sending.DELTAS and self.flight.window.is_narrow
+        may_wait = self._elsewhere is not None and self.mode is Sending.DELTAS and self._is_narrow
         elsewhere = self._elsewhere if may_wait else None
         self.waits, self._large = False, None
         size = scanned = 0

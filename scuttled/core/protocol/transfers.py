@@ -29,22 +29,22 @@ docs/internals/protocol.md has the argument that clocks stay truthful.
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from weakref import ref
 
 from scuttled.core.protocol.messages import Hello, Resume
-from scuttled.core.replica.arrival_log import ArrivalLog
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import NodeId
 
 HOLD_S = 600.0  # for which a snapshot without a link keeps its model from collecting tombstones
-LEAD_S = 30.0  # for which a snapshot without a link keeps its lead in its site
+LEAD_S = 30.0  # for which a transfer without a link keeps its lead over others
 PEERS_MAX = 512  # without a link, whose transfers are kept; beyond that, the oldest are forgotten
 
 
 class Outgoing:
     """The sender's half of a transfer."""
 
-    def __init__(self, number: int, log: ArrivalLog, *, is_snapshot: bool) -> None:
+    def __init__(self, number: int, model: Scuttlebutt, *, is_snapshot: bool) -> None:
         self.number = number
         self.is_snapshot = is_snapshot
         # The highest cursor that a frame has carried. A peer that names a higher one has received
@@ -53,16 +53,20 @@ class Outgoing:
         self.carried = 0  # bytes sent since the peer last had everything
         # What the receiver of a snapshot has named last. Empty while it has asked for a pause.
         self.site: frozenset[NodeId] = frozenset()
-        self._log = ref(log)
+        self.is_narrow = False  # the line was, when the last frame was sent
+        self._log = ref(model.log)
+        self._joins = model.joins
         # Tombstones below this position had replaced their values before the first frame was sent.
-        self._began_at = log.end
+        self._began_at = model.log.end
 
-    def continues(self, resume: Resume, log: ArrivalLog, *, is_snapshot: bool) -> bool:
+    def continues(self, resume: Resume, model: Scuttlebutt, *, is_snapshot: bool) -> bool:
         """Return whether sending may go on from where the peer asks."""
         is_same = (resume.number, is_snapshot) == (self.number, self.is_snapshot)
-        if not (is_same and self._log() is log and resume.cursor <= self.sent_to):
+        if not (is_same and self._log() is model.log and resume.cursor <= self.sent_to):
             return False
-        return not is_snapshot or log.forgotten < max(resume.cursor, self._began_at)
+        # A join removes values without a tombstone.
+        has_tombstones = model.log.forgotten < max(resume.cursor, self._began_at)
+        return not is_snapshot or (has_tombstones and self._joins == model.joins)
 
 
 class Incoming:
@@ -75,6 +79,7 @@ class Incoming:
         # Where these entries are: the gathered part of a snapshot, or None for the model itself.
         self.staging = staging
         self.carried = 0  # bytes received since the last commit
+        self.supplied_s = -inf  # when a frame last brought mostly new data (monotonic)
         # The pieces of a large update that have arrived, and its position in the sender's log.
         self.pieces = bytearray()
         self.pieces_at = 0
@@ -123,6 +128,10 @@ class TransferTable:
         sent = sum(transfer.carried for transfer in transfers.outgoing.values())
         return sent + sum(transfer.carried for transfer in transfers.incoming.values())
 
+    def furthest(self) -> NodeId | None:
+        """Return the peer whose unfinished transfers have carried most, if there are any."""
+        return max(filter(self.unfinished, self._peers), key=self.unfinished, default=None)
+
     def is_second(self, node_id: NodeId, name: str) -> bool:
         """Return whether the snapshot for another node of that peer's site has come further."""
         transfers = self._peers.get(node_id)
@@ -136,6 +145,20 @@ class TransferTable:
             and self._now_s < rival.linked_s + LEAD_S
             for other_id, rival in self._peers.items()
         )
+
+    def leader(self, name: str, before_s: float) -> NodeId | None:
+        """Return the last supplier of an unfinished transfer, if it has paused since `before_s`.
+
+        It loses its lead after LEAD_S.
+        """
+        supplied = [
+            (transfer.supplied_s, node_id)
+            for node_id, transfers in self._peers.items()
+            if (transfer := transfers.incoming.get(name)) is not None
+            if transfer.carried and self._now_s < transfer.supplied_s + LEAD_S
+        ]
+        supplied_s, node_id = max(supplied, default=(inf, None))
+        return node_id if supplied_s < before_s else None
 
     def needs_tombstones(self, name: str) -> bool:
         """Return whether collecting in a model may make a snapshot start again."""

@@ -203,3 +203,13 @@ def test_a_node_with_a_full_line_finds_a_death_once_its_answers_arrive():
     cluster.cut((0, 1))
     cluster.run_late(12, 4)
     assert cluster.down(3) == [0]
+
+
+@pytest.mark.parametrize("gap_s", [1, 1.5, 2, 2.5, 3])
+def test_a_death_during_the_round_for_another_one_delays_neither_for_long(gap_s):
+    cluster = Cluster(3, (0, 1), (1, 2), (2, 0))
+    cluster.kill(1)
+    cluster.run(gap_s)
+    cluster.kill(2)
+    cluster.run(2 * SILENT_S + 2)
+    assert cluster.down(0) == [1, 2]

@@ -119,6 +119,53 @@ def test_the_pieces_of_a_value_that_is_replaced_meanwhile_are_dropped():
     assert site.run(1, until=lambda: site.lines[0].links[1].exchange.lag == 0)
 
 
+def test_a_value_that_is_rewritten_faster_than_the_line_carries_it_arrives():
+    site = Site()
+    site.dial()
+    site.run(1)
+    seen = set()
+    for _ in range(15):
+        write_noise(site.servers[0], ["large"], 100_000)
+        site.run(2)
+        seen.add(contents(site.edge).get("large"))
+    assert len(seen - {None}) >= 6
+
+
+def test_a_deletion_is_not_settled_while_pieces_of_its_value_may_follow():
+    site = Site()
+    site.dial()
+    site.run(1)
+    write_noise(site.servers[0], ["large"], 200_000)
+    site.run(2)
+    site.edge.author.hlc.observe(default(site.servers[0]).clock[site.servers[0].author.source])
+    write(site.edge, "large")
+    delete(site.edge, "large")
+    site.run(2.5)
+    session = site.lines[0].links[0].exchange.sessions["default"]
+    deletion = (site.edge.author.source, default(site.edge).clock[site.edge.author.source])
+    assert session.sender.confirmed.covers(*deletion)
+    assert not session.settled.covers(*deletion)
+    assert site.run(10, until=lambda: session.settled.covers(*deletion))
+    assert "large" not in contents(site.edge)
+
+
+def test_links_that_return_before_the_one_that_has_come_furthest_wait_for_it():
+    site = Site(3)
+    site.dial()
+    site.run(2)
+    write_noise(site.servers[0], keys(1000))
+    site.run(15)
+    leader = max(range(3), key=lambda n: site.lines[n].links[0].bytes_in)
+    site.drop()
+    site.run(1)
+    site.down = 0
+    for number in {0, 1, 2} - {leader}:
+        site.dial(number)
+    site.run(10)
+    assert site.down < 100_000
+    assert site.run(LEAD_S + 40, until=site.is_agreed)
+
+
 def test_a_piece_that_does_not_follow_the_last_one_ends_the_link():
     piece = Piece(source(1), 5, 100, b"x" * 10)
     with pytest.raises(RemoteProtocolError, match="misplaced"):
@@ -187,13 +234,13 @@ def test_a_sender_that_was_restarted_starts_again(is_snapshot):
 
 
 def test_a_cursor_that_was_never_sent_is_not_resumed():
-    log = default(a_node()).log
-    transfer = Outgoing(7, log, is_snapshot=False)
+    model = default(a_node())
+    transfer = Outgoing(7, model, is_snapshot=False)
     transfer.sent_to = 100
-    assert transfer.continues(Resume(7, 100), log, is_snapshot=False)
-    assert not transfer.continues(Resume(7, 101), log, is_snapshot=False)
-    assert not transfer.continues(Resume(8, 100), log, is_snapshot=False)
-    assert not transfer.continues(Resume(7, 100), log, is_snapshot=True)
+    assert transfer.continues(Resume(7, 100), model, is_snapshot=False)
+    assert not transfer.continues(Resume(7, 101), model, is_snapshot=False)
+    assert not transfer.continues(Resume(8, 100), model, is_snapshot=False)
+    assert not transfer.continues(Resume(7, 100), model, is_snapshot=True)
 
 
 def test_an_update_that_was_refused_is_sent_again():
