@@ -49,6 +49,7 @@ class LinkState:
         self.is_metered = False
         self.window = Window(FIRST_WINDOW_BYTES)
         self.frames = Frames()  # those that arrive
+        self.began = now
         # When data last arrived.
         self.received_at = now
         # When an update was last sent or received, or a session started (monotonic).
