@@ -143,7 +143,7 @@ def test_verify_of_an_archived_model_names_the_drop(fleet):
 def test_a_drop_says_how_many_keys_the_model_had(daemon, keys, counted):
     daemon.set_many(dict.fromkeys(keys, "v"), "m")
     done = daemon.cli("model", "drop", "m", "--yes")
-    assert done.stderr == f"dropped model m with {counted}\n".encode()
+    assert done.stderr == f"dropped model m with {counted}; it was a map\n".encode()
 
 
 def test_a_last_member_names_its_drops_before_it_joins_another_cluster(fleet):

@@ -7,7 +7,8 @@ from scuttled.cli import output
 from scuttled.cli.context import Settings
 from scuttled.cli.declaration import argument, command, lifetime, option
 from scuttled.cli.undo_offer import undo_offer, warn_if_final
-from scuttled.util.units import counted, format_bytes, format_duration
+from scuttled.errors import Refused
+from scuttled.util.units import a_model, counted, format_bytes, format_duration
 
 
 @command("model")
@@ -113,6 +114,7 @@ def info_facts(model: dict[str, Any], *, for_people: bool) -> list[tuple[str, An
 def drop(
     settings: Settings,
     name: str = argument("NAME", complete="models"),
+    kind: str | None = option("--type T", "Only if it has this type.", complete=DATA_TYPES),
     yes: bool = option("--yes", "Do not ask."),
 ) -> None:
     """Delete model NAME and all its data, on all nodes.
@@ -120,8 +122,8 @@ def drop(
     To reset a counter, add its negated sum instead: scuttled -m NAME call add -42. After a drop, a
     node that has added at the same time brings its whole share of the sum back.
 
-    If other nodes have a model of that name with another type, they keep it, and this node then
-    receives it.
+    If `status` reports that a peer has another type for that name, the peer keeps its model, and
+    this node then receives it. Add --type, so that a repeated command can't drop that one, too.
 
     Examples:
         scuttled model create scratch --type map && scuttled model drop scratch --yes
@@ -131,14 +133,19 @@ def drop(
         if all(row["name"] != name for row in client.request("model_list")["models"]):
             settings.await_state(client)  # the cluster may have it
         data_type = client.request("model_info", model=name)["type"]
+    if kind is not None and kind != data_type:  # earlier daemons do not check it
+        raise Refused(
+            f"nothing dropped: model '{name}' is {a_model(data_type)}, not {a_model(kind)}"
+        )
     if data_type == "counter":
         message = "a drop does not reset a counter that is in use: add its negated sum instead"
         settings.say(f"scuttled: {message}")
     if not yes:
         warn_if_final(settings, name)
-    settings.confirm(f"drop model {name} and all its data, on all nodes", yes=yes)
+    settings.confirm(f"drop {data_type} {name} and all its data, on all nodes", yes=yes)
     offer = undo_offer(settings, name, [], "missing")
-    count = settings.request("model_drop", model=name)["count"]
-    settings.done(f"dropped model {name} with {counted(count)}", model=name, count=count)
+    count = settings.request("model_drop", model=name, type=kind)["count"]
+    message = f"dropped model {name} with {counted(count)}; it was {a_model(data_type)}"
+    settings.done(message, model=name, type=data_type, count=count)
     if offer and count:
         settings.say(offer)

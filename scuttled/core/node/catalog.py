@@ -9,9 +9,11 @@ An archived model is active again as soon as a user writes to it or a peer annou
 still holds its keys announces it like any other model, and so receives the drop.
 
 A name may have different types on two nodes, which then can't share it. Dropping one of the two
-models repairs that. The node archives it as soon as its peers of the same type have the drop, and
-links again with the others. An archived model *gives way* if a peer announces another type. That
-takes two steps, because an announcement does not show a drop: two dropped models would swap types.
+models repairs that, if the node sees the clash at the time. It records that in the CLEAR; any other
+drop keeps its type. Each node archives the model as soon as its peers of the same type have the
+drop, and links again with the others. The archived model *gives way* if a peer announces another
+type. That takes two steps, because an announcement does not show a drop: two dropped models would
+swap types. If the name gets its old type back before a restart, the drop applies again.
 
 A model that has given way is *shed*, as are those that were dropped before the first link.
 It no longer exists for users and peers. Its log is kept, so that the cursors of watchers never mean
@@ -25,11 +27,13 @@ from weakref import WeakValueDictionary
 import msgpack
 
 from scuttled.core.models.registry import make_model
-from scuttled.core.replica.change import CLEAR
+from scuttled.core.replica.arrival_log import Entry
+from scuttled.core.replica.change import CLEAR, OWN
 from scuttled.core.replica.hlc import Author
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
 from scuttled.core.replica.storage_cursor import Marks
+from scuttled.core.replica.update import STAMP_BYTES, TICKS_PER_MS, Stamp, timestamp_of
 from scuttled.errors import Refused
 
 MODELS_MAX = 1024  # for users' models; dropped ones do not count
@@ -37,11 +41,27 @@ DROPS_ACTIVE = 100
 # Peers may exceed MODELS_MAX up to here: a dropped model looks live until its CLEAR arrives.
 ACTIVE_MAX = 2 * MODELS_MAX
 TURNS_MAX = 3  # how often one drop may make a node link again, in one run
+CLASH = b"clash"  # the payload of a CLEAR that repairs a clash of types
+REPAIR_MS = 600_000  # a later clash is another one, for which that drop does not give way
 ARCHIVED_BYTES = 150  # memory that an archived model takes, besides its name and packed state
 
 
 def is_dropped(model: Scuttlebutt) -> bool:
     return isinstance(model, Slots) and model.cleared
+
+
+def drop_for_clash(model: Slots, wall_ms: int) -> int:
+    """Drop a model, so that it gives way. Return the number of keys removed."""
+    removed = model.count
+    model.fill(CLEAR, OWN, CLASH, wall_ms)
+    return removed
+
+
+def may_give_way(model: Slots, wall_ms: int) -> bool:
+    """Return whether a model was just dropped to repair a clash of types."""
+    if not model.cleared or (clear := model.lookup(CLEAR)) is None:
+        return False
+    return clear.payload == CLASH and wall_ms - clear.timestamp // TICKS_PER_MS < REPAIR_MS
 
 
 def _last_write(model: Slots) -> int:
@@ -113,6 +133,8 @@ class Catalog:
         self.archived = Archive(author)
         self.shed = Archive(author)
         self._turns = Counter[tuple[str, str, int]]()  # see `take_turn_to_give_way`
+        # By name and type, the CLEAR of each model that has given way in this run.
+        self._former_drops: dict[tuple[str, str], Entry] = {}
         # For lookups only: iterating over it gets slower with each drop.
         self.all: Mapping[str, Scuttlebutt] = ChainMap(self.active, self.archived)  # type: ignore[arg-type]
 
@@ -152,19 +174,38 @@ class Catalog:
         self._turns[drop] += 1
         return self._turns[drop] <= TURNS_MAX
 
-    def give_way(self, name: str, data_type: str) -> bool:
-        """Shed the archived model of that name if it has another type. Return whether it had.
+    def give_way(self, name: str, data_type: str, wall_ms: int) -> bool:
+        """Shed the archived model of that name if it may give way to that type. True if so.
 
         Raises DataError for an unknown type, and Refused if there are too many models.
         """
         model = self.archived.get(name)
-        if model is None or model.data_type == data_type:
+        if not isinstance(model, Slots) or model.data_type == data_type:
+            return False
+        if not may_give_way(model, wall_ms):
             return False
         make_model(name, data_type, model.author)  # raises the error
         self.check_active()
         self.archived.remove(name)
         self.shed.add(model)
+        clear = model.entry(CLEAR)
+        assert clear is not None
+        self._former_drops[name, model.data_type] = Entry(*clear)
         return True
+
+    def has_new_type(self, name: str, wall_ms: int) -> bool:
+        """Return whether the model of that name has just replaced one that gave way."""
+        return any(
+            former == name and wall_ms - timestamp_of(clear.record) // TICKS_PER_MS < REPAIR_MS
+            for (former, _), clear in self._former_drops.items()
+        )
+
+    def restore_drop(self, model: Scuttlebutt) -> None:
+        """Apply to a new model the drop of an earlier one that had its name and type."""
+        if (clear := self._former_drops.pop((model.name, model.data_type), None)) is not None:
+            model.receive([(clear.source, [clear.record])], Stamp(clear.record[:STAMP_BYTES]))
+            if is_dropped(model):  # the CLEAR outranks all that this time covers (I3)
+                model.commit([(clear.source, timestamp_of(clear.record))])
 
     def forget_saved(self) -> None:
         """Record that storage has lost the inactive models. Each is saved if it becomes active."""

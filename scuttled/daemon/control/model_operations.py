@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
+from shlex import quote
 from typing import Annotated, Any
 
 from scuttled.api import protocol
@@ -11,6 +12,7 @@ from scuttled.core.models import operations as type_operations
 from scuttled.core.models.map import Map, loss_warning
 from scuttled.core.models.payload import exact
 from scuttled.core.models.registry import MODELS, make_model
+from scuttled.core.node.catalog import drop_for_clash
 from scuttled.core.node.node import DEFAULT_MODEL, Node
 from scuttled.core.replica.change import CLEAR, DELETED, EXPIRES, OPTIONS, parse
 from scuttled.core.replica.hlc import Author
@@ -52,6 +54,7 @@ from scuttled.util.units import a_model, counted
 
 # An option of a model: 0 means never, and None leaves it as it is.
 OptionMs = Annotated[int | None, between(0, TTL_MS_MAX)]
+ANY_TYPE = "*"  # for a drop that is never refused because of the model's type
 
 
 @control_operation(writes=NOTHING)
@@ -120,19 +123,29 @@ def model_info(context: Context, *, model: str = DEFAULT_MODEL) -> Answer:
 
 
 @control_operation(writes=UNPACED)
-def model_drop(context: Context, *, model: str) -> Answer:
-    """Drop a model. Return the number of keys that it had."""
+def model_drop(context: Context, *, model: str, type: str = "") -> Answer:
+    """Drop a model, unless it has another `type`. Return the number of keys that it had."""
     node = context.node
     existing = node.model(model)
+    found, wall_ms = existing.data_type, context.now.wall_ms
+    if type not in ("", ANY_TYPE, found):
+        raise Refused(f"model '{model}' is {a_model(found)}, not {a_model(type)}")
+    if not type and node.catalog.has_new_type(model, wall_ms):
+        raise Refused(
+            f"nothing dropped: model '{model}' was just dropped, and is now {a_model(found)} that "
+            "other nodes had",
+            hint=f"to drop that, too: scuttled model drop {quote(model)} --type {quote(found)}",
+        )
     if model == DEFAULT_MODEL:
         message = "model 'default' can't be dropped"
         raise Refused(message, hint="scuttled del -m default --prefix ''")
-    if isinstance(existing, Slots) and existing.cleared:
+    has_clash = node.has_clash(model)
+    if isinstance(existing, Slots) and existing.cleared and not has_clash:
         raise Refused(f"model '{model}' was dropped before")
     target = node.model_to_write(model, existing.data_type, frees=True)
     if not isinstance(target, Slots):
         raise Refused(f"model '{model}' is {a_model(target.data_type)}, which can't be dropped")
-    count = target.drop(context.now.wall_ms)
+    count = drop_for_clash(target, wall_ms) if has_clash else target.drop(wall_ms)
     node.accepted(target)
     return Answer({"count": count}, (target, target.log.end))
 

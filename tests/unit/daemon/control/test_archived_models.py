@@ -4,10 +4,11 @@ import pytest
 from support.control_caller import NodeCaller
 from support.scenes import NOW
 
+from scuttled.core.node.catalog import REPAIR_MS, drop_for_clash
 from scuttled.core.protocol.handshake import Refusal
 from scuttled.daemon.control.requests import Request
 from scuttled.daemon.control.watch import Watch
-from scuttled.errors import NotPermitted
+from scuttled.errors import NotPermitted, Refused
 
 
 @pytest.fixture
@@ -33,8 +34,39 @@ def operations(watch):
     return [row.op for row in rows]
 
 
-def test_an_unknown_type_of_a_peer_leaves_the_model_in_the_archive(caller):
+def archive_for_clash(caller):
+    drop_for_clash(caller.node.model("old"), NOW.wall_ms)
     archive(caller)
+
+
+def test_an_ordinary_drop_keeps_its_type(caller):
+    archive(caller)
+    with pytest.raises(Refusal, match="is a map"):
+        caller.node.model_for_peer("old", "events")
+
+
+def test_a_drop_does_not_give_way_to_a_later_clash(caller):
+    archive_for_clash(caller)
+    caller.node.wall_ms += REPAIR_MS
+    with pytest.raises(Refusal, match="is a map"):
+        caller.node.model_for_peer("old", "events")
+
+
+def test_a_drop_applies_again_when_its_type_returns(caller):
+    archive_for_clash(caller)
+    caller.node.model_for_peer("old", "events")
+    archive_for_clash(caller)
+    assert caller.node.model_for_peer("old", "map").cleared
+
+
+def test_a_drop_with_another_type_is_refused(caller):
+    caller.set("k", model="m")
+    with pytest.raises(Refused, match="is a map, not a doc"):
+        caller.ok("model_drop", model="m", type="doc")
+
+
+def test_an_unknown_type_of_a_peer_leaves_the_model_in_the_archive(caller):
+    archive_for_clash(caller)
     with pytest.raises(Refusal, match="unknown data type"):
         caller.node.model_for_peer("old", "theirs")
     assert "old" in caller.node.catalog.archived
