@@ -11,13 +11,15 @@ It holds a write for a while, in case it is not, and then carries it out with a 
 """
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
 from scuttled.api import protocol
 from scuttled.api.limits import BEHIND_S, READY_WAIT_S
+from scuttled.api.services import DRAIN_PREFIX, LEASE_PREFIX
 from scuttled.core.models.counter import Counter
 from scuttled.core.models.doc import Doc
 from scuttled.core.models.events import Events
@@ -30,13 +32,14 @@ from scuttled.core.models.set import Set
 from scuttled.core.models.value import Value
 from scuttled.core.node.catalog import is_dropped
 from scuttled.core.node.catch_up import NOT_CAUGHT_UP
-from scuttled.core.node.node import Node
+from scuttled.core.node.node import DEFAULT_MODEL, Node
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.backpressure import max_delay_s
 from scuttled.daemon.control.operation import NOTHING, Answer, Fields, Result, Work
-from scuttled.daemon.control.requests import Request
-from scuttled.errors import TimedOut
+from scuttled.daemon.control.requests import Request, Requests
+from scuttled.daemon.control.watch import any_matcher
+from scuttled.errors import TimedOut, UsageError
 
 # --- which requests use the state ---
 #
@@ -132,6 +135,7 @@ class Held:
     deadline_s: float  # when its client stops waiting (monotonic)
     # True if it waits until the node is ready even if that may be the first of its cluster.
     insists: bool
+    can_wait: bool  # False for clients before 0.4.0, which expect no error at the deadline
     uses_state: bool  # once True, it stays so
     size: int  # bytes of memory, roughly
     is_cancelled: bool = False
@@ -139,18 +143,21 @@ class Held:
 
 HELD_BYTES_MAX = 16 << 20  # per connection; above it, no more requests are read
 _REQUEST_BYTES = 1000  # of memory, besides the content
+_SEARCHED_KEYS_MAX = 1000  # held keys that are compared with the pattern of a read
+# Operations that read nothing but their model, besides `list` and `history`.
+_READS = frozenset(("get", "call", "tally", "watch", "on", "dump", "model_info"))
 
 
 class HeldRequests:
     """The requests of one connection that wait for the node, in their order.
 
-    All later requests wait behind them. If the connection `is_shared` by independent tasks, only
-    writes that may change the same keys do.
+    Later requests wait behind them, except for reads whose answers they can't change. If the
+    connection `is_shared` by independent tasks, only writes that may change the same keys wait.
     """
 
-    def __init__(self, node: Node, ends_bulk_by_state: Callable[[Request], bool]) -> None:
+    def __init__(self, node: Node, operations: Requests) -> None:
         self._node = node
-        self._ends_bulk_by_state = ends_bulk_by_state
+        self._operations = operations
         self.is_shared = False
         self.is_kept_alive = False  # the client waits for as long as it receives empty frames
         self.size = 0  # of all held requests; 0 if there are none
@@ -158,6 +165,8 @@ class HeldRequests:
         # The held requests by id, and the keys that they may write by model (None: any).
         self._by_id: dict[object, Held] = {}
         self._keys: dict[str, set[str | None]] = {}
+        # True if one of them may change more than `_keys` shows: a bulk, a service, a setting.
+        self._has_other_effects = False
         # The requests that `release` has returned, until `admit` sees them again.
         self._released: dict[Request, Held] = {}
         self._has_cancelled = False
@@ -186,7 +195,10 @@ class HeldRequests:
             self.size += held.size
             if type(request_id := request.fields.get("id")) is int:
                 self._by_id[request_id] = held
-            self._keys.setdefault(_model_name(request), set()).update(self._written(request))
+            keys = set(self._written(request))
+            self._keys.setdefault(_model_name(request), set()).update(keys)
+            if self._operations.is_of_bulk(request) or (self._writes(request) and not keys):
+                self._has_other_effects = True
             return Verdict.WAIT
         return verdict
 
@@ -207,14 +219,14 @@ class HeldRequests:
             self._released = {held.request: held for held in self._queue if not held.is_cancelled}
             requests.extend(self._released)
             self._queue, self._by_id, self._keys = [], {}, {}
-            self.size, self._has_cancelled = 0, False
+            self.size, self._has_cancelled, self._has_other_effects = 0, False, False
 
     def _uses_state(self, request: Request, now: Instant) -> bool:
         op = request.fields.get("op")
         if op in ("del", "load") and is_settled(self._node, now):
             return False  # it no longer matters, and would take a lookup of each key
         return uses_state(self._node, request) or (
-            op == "load" and self._ends_bulk_by_state(request)
+            op == "load" and self._operations.ends_bulk_by_state(request)
         )
 
     def _hold(self, request: Request, now: Instant) -> Held:
@@ -229,7 +241,8 @@ class HeldRequests:
             size = protocol.FRAME_BYTES_MAX
         deadline_s = now.mono_s + min(limit_s, READY_WAIT_S)
         insists = can_wait and _is_conditional(fields)
-        return Held(request, deadline_s, insists, uses_state=False, size=size + _REQUEST_BYTES)
+        size += _REQUEST_BYTES
+        return Held(request, deadline_s, insists, can_wait, uses_state=False, size=size)
 
     def _verdict(self, held: Held, now: Instant, *, is_settled: bool) -> Verdict:
         if held.uses_state and self._is_given_up:
@@ -243,7 +256,14 @@ class HeldRequests:
             is_harmless = held.request.fields.get("op") == "model_create"
             if catch_up.is_blank and (is_harmless or not catch_up.lacks_cluster(now)):
                 return Verdict.WRITE
+            # Without a link, the write would be made after BEHIND_S, which this client can't await.
+            if not (held.can_wait or catch_up.is_blank or catch_up.is_in_progress):
+                return Verdict.WRITE
         return Verdict.FAIL if is_late else Verdict.WAIT
+
+    def _writes(self, request: Request) -> bool:
+        operation = request.operation
+        return operation is not None and operation.writes_to(self._node, request.fields) != NOTHING
 
     def _written(self, request: Request) -> Iterator[str | None]:
         """Yield the keys that a request may write, or None for anything in its model."""
@@ -252,18 +272,50 @@ class HeldRequests:
             yield str(fields.get("key"))
         elif fields.get("op") == "del":
             yield from map(str, _list(fields.get("keys")))
+        elif fields.get("op") == "load" and not (
+            fields.get("changes") or self._operations.is_of_bulk(request)
+        ):
+            yield from map(str, _list(fields.get("pairs"))[::2] + _list(fields.get("delete")))
         elif operation is not None and "model" in operation.checks:
             # A call counts even if its model has not arrived yet.
-            writes = operation.writes_to(self._node, fields) != NOTHING
-            if writes or (operation.name == "call" and uses_state(self._node, request)):
+            is_call = operation.name == "call"
+            if self._writes(request) or (is_call and uses_state(self._node, request)):
                 yield None
 
     def _is_behind(self, request: Request) -> bool:
         """Return whether a request has to wait for those that are held."""
         if not self.is_shared:
-            return True
+            return self._has_other_effects or not self._reads_other_keys(request)
         held, keys = self._keys.get(_model_name(request)), set(self._written(request))
         return bool(held and keys and (None in keys or None in held or not keys.isdisjoint(held)))
+
+    def _reads_other_keys(self, request: Request) -> bool:
+        """Return whether a request only reads, and nothing that a held one may write."""
+        fields = request.fields
+        op = request.operation.name if request.operation is not None else ""
+        if op in ("hello", "cancel"):
+            return True
+        name = _model_name(request)
+        patterns = _list(fields.get("patterns")) if op == "watch" else []
+        if op == "services":
+            name, patterns = DEFAULT_MODEL, [LEASE_PREFIX, DRAIN_PREFIX]
+        elif op in ("list", "history"):
+            patterns = [fields.get("pattern", "")]
+        elif op not in _READS or [*self._written(request)]:
+            return False
+        if not name:  # a watch of all models
+            return False
+        if not (held := self._keys.get(name)):
+            return True
+        if None in held or name not in self._node.models:  # a held write may create the model
+            return False
+        if op == "get" and "key" in fields:
+            return str(fields["key"]) not in held
+        if len(held) <= _SEARCHED_KEYS_MAX:
+            with suppress(UsageError):
+                matches = any_matcher([*map(str, patterns)])
+                return not any(matches(str(key).encode("utf-8", "replace")) for key in held)
+        return False
 
 
 # --- answers ---

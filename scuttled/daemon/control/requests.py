@@ -177,6 +177,12 @@ class Requests:
         self.daemon.report_run(self, None, False)
         daemon_operations.set_listener(self.node, self, (), now)
 
+    def is_of_bulk(self, request: Request) -> bool:
+        """Return whether a request continues or ends a bulk."""
+        if request.fields.get("more") or "held" in request.fields:
+            return True
+        return request.operation is key_operations.load and self._bulk.count > 0
+
     def ends_bulk_by_state(self, request: Request) -> bool:
         """Return whether a `load` ends a bulk of which this node may skip some changes."""
         fields = request.fields

@@ -78,6 +78,49 @@ async def test_later_requests_keep_their_order_behind_a_held_write(at):
     assert answers[1]["ok"]["value"] == b"1"
 
 
+@pytest.mark.parametrize(
+    ("read", "passes"),
+    [
+        ({"op": "get", "key": "other"}, True),
+        ({"op": "list", "pattern": "other/"}, True),
+        ({"op": "model_info", "model": "other"}, True),
+        ({"op": "get", "key": "k"}, False),
+        ({"op": "get", "key": "x"}, False),
+        ({"op": "get"}, False),
+        ({"op": "list", "pattern": "k*"}, False),
+        ({"op": "wait", "wait_ms": 0}, False),
+    ],
+)
+async def test_only_reads_of_other_keys_pass_on_a_connection_that_is_not_shared(at, read, passes):
+    async with at.caller() as caller:
+        await caller.say({"id": 1, "op": "del", "keys": ["k"]}, _set(2, "x"))
+        await caller.say({"id": 3, **read}, _set(4, "last"))
+        await comes_true(lambda: any(4 in each._held._by_id for each in at.control._open))
+        assert at.holds(3 if passes else 4)
+
+
+@pytest.mark.parametrize(
+    "write", [{"op": "load", "pairs": [], "held": 0}, {"op": "register", "name": "web", "port": 80}]
+)
+async def test_no_read_passes_a_write_whose_keys_are_not_known(at, write):
+    async with at.caller() as caller:
+        read = {"id": 3, "op": "get", "model": "other", "key": "other"}
+        await caller.say(_set(1, if_absent=True), {"id": 2, **write}, read)
+        await comes_true(lambda: at.holds(3))
+
+
+async def test_a_held_write_delays_set_many_only_for_its_key(at):
+    async with at.client() as (client, tasks):
+        tasks.start_soon(client.delete, "k")
+        await comes_true(at.holds)
+        tasks.start_soon(client.set_many, {"k": "later", "x": "v"})
+        await comes_true(lambda: at.holds(2))
+        await client.set_many({"other": "v"})
+        assert at.keys == {"other": "v"}
+        at.become_ready()
+    assert at.keys == {"other": "v", "k": "later", "x": "v"}
+
+
 async def test_a_held_write_delays_only_other_tasks_writes_of_its_key(at):
     async with at.client() as (client, tasks):
         tasks.start_soon(client.delete, "k")
