@@ -73,6 +73,33 @@ def test_a_node_that_lacks_most_is_not_ready_while_data_arrives(fleet, pair):
     assert edge.ask("status")["ready"], "nothing arrives any more"
 
 
+def test_a_node_is_not_ready_while_a_few_large_values_arrive(fleet):
+    server = fleet.daemon("server")
+    rng = random.Random(1)
+    with server.client() as client:
+        for number in range(3):
+            client.set(f"k{number}", rng.randbytes(300_000))
+    edge = fleet.daemon("edge", peers=["server"], start=False)
+    slow_down(fleet, edge, server)
+    edge.start()
+    until(lambda: edge.ask("status")["ready"], "the values", timeout_s=300, poll_s=5)
+    assert edge.ask("status")["keys"] == 3
+
+
+def test_a_ready_node_is_no_longer_ready_when_its_only_value_begins_to_arrive(fleet):
+    server = fleet.daemon("server")
+    with server.client() as client:
+        client.set("k", random.Random(1).randbytes(300_000))
+    edge = fleet.daemon("edge", peers=["server"], start=False)
+    slow_down(fleet, edge, server)
+    server.pause()
+    edge.start()
+    fleet.time.sleep(REDIAL_S + 5)
+    server.resume()
+    fleet.time.sleep(20)
+    assert not edge.ask("status")["ready"]
+
+
 @pytest.fixture
 def metered(fleet):
     """Four servers, and a metered machine that has joined at the first."""

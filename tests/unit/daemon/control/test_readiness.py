@@ -26,7 +26,7 @@ class Invited:
         self.mono_s = 0.0
         self.missing = ["the join is pending"]
         self.node.catch_up.unreached = lambda: self.missing
-        self.node.catch_up.is_invited = lambda: bool(self.missing)
+        self.node.catch_up.is_kept_out = lambda: bool(self.missing)
         self.control = Control(self.node, a_door(), lambda: Instant(self.mono_s, WALL))
 
     @property
