@@ -107,6 +107,39 @@ def test_plain_writes_work_while_an_invitation_is_pending(fleet, tmp_path):
     b.cli("import", str(path))
 
 
+def test_nothing_is_decided_on_the_guest_of_a_node_whose_invitation_is_pending(fleet):
+    guest = fleet.daemon("c", args=["--join", invited(fleet).text("invite").strip()])
+    fleet.time.sleep(60)
+    guest.fails(75, "set", "k", "v", "--if-absent")
+
+
+def refused(fleet):
+    """Return a new node whose configured peer runs, and does not know its key."""
+    fleet.addresses |= {"a": "10.77.0.1:7960", "b": "10.77.0.2:7961"}
+    a, b = fleet.daemon("a"), fleet.daemon("b", peers=["a"])
+    fleet.time.sleep(60)
+    return a, b
+
+
+@pytest.mark.parametrize("has_stopped", [False, True])
+def test_nothing_is_decided_after_a_peer_has_refused_the_node(fleet, has_stopped):
+    a, b = refused(fleet)
+    if has_stopped:
+        a.stop()
+        fleet.time.sleep(60)
+    b.fails(75, "set", "k", "v", "--if-absent")
+
+
+def test_a_refused_node_decides_again_once_it_has_parted(fleet):
+    a, b = refused(fleet)
+    b.cli("part", a.address)
+    b.cli("set", "k", "v", "--if-absent")
+
+
+def test_a_stranger_says_in_the_first_line_that_it_is_refused(fleet):
+    assert "is refused" in refused(fleet)[1].text("status").splitlines()[0]
+
+
 def set_default_as_an_old_client(daemon):
     caller = RawCaller(daemon.socket)
     caller.say(request(1, "set", key="k", kind="text", value=b"v", if_absent=True, hold_ms=5000))
@@ -116,6 +149,12 @@ def set_default_as_an_old_client(daemon):
 def test_an_old_client_sets_a_default_on_a_first_node(fleet):
     answer = set_default_as_an_old_client(fleet.daemon("a", peers=["b"]))
     assert "has not caught up" in answer["ok"]["warning"]
+
+
+def test_an_old_client_sets_a_default_after_a_restart_without_peers(fleet):
+    a, b = fleet.chain("a", "b")
+    b.stop()
+    assert "may be outdated" in set_default_as_an_old_client(a.restart())["ok"]["warning"]
 
 
 def test_an_old_client_sets_no_default_while_an_invitation_is_pending(fleet):
@@ -179,7 +218,7 @@ def split_by_type(fleet):
     b.cli("-m", "m", "set", "k", "v", "--wait", "all")
     b.join(a.address)
     fleet.time.sleep(5)
-    assert "model drop" in b.fails(1, "status", "--check")
+    assert "scuttled model drop m --type map" in b.fails(1, "status", "--check")
     return a, b, c
 
 
@@ -202,3 +241,47 @@ def test_two_dropped_models_of_different_types_both_stay_dropped(fleet):
     for daemon in daemons:
         assert [row["name"] for row in daemon.json("model", "ls")] == ["default"]
         daemon.cli("status", "--check")
+
+
+@pytest.mark.parametrize("options", [("--type", "map"), ()])
+def test_the_same_drop_on_a_second_node_keeps_the_right_model(fleet, options):
+    a, b, c = split_by_type(fleet)
+    b.cli("model", "drop", "m", *options, "--yes")
+    fleet.time.sleep(20)
+    assert "a counter" in c.fails(1, "model", "drop", "m", *options, "--yes")
+    assert a.text("-m", "m", "call", "get") == "5\n"
+    c.cli("model", "drop", "m", "--type", "counter", "--yes")
+
+
+def test_a_model_that_was_dropped_before_the_clash_is_dropped_again_to_give_way(fleet):
+    a = fleet.daemon("a")
+    a.cli("-m", "m", "set", "k", "v")
+    b, _ = fleet.chain("b", "c")
+    b.cli("-m", "m", "emit", "oops")
+    b.cli("model", "drop", "m", "--yes")
+    b.join(a.address)
+    fleet.time.sleep(20)
+    assert "model drop m --type events" in b.fails(1, "status", "--check")
+    b.cli("model", "drop", "m", "--type", "events", "--yes")
+    b.wait("-m", "m", "--key", "k")
+
+
+@pytest.mark.parametrize("is_during_clash", [False, True])
+def test_a_stray_type_does_not_undo_a_drop(fleet, is_during_clash):
+    a, away = fleet.chain("a", "away")
+    a.cli("-m", "m", "set", "secret", "v", "--wait", "all")
+    away.stop()
+    if not is_during_clash:
+        a.cli("model", "drop", "m", "--yes")
+    b = fleet.daemon("b")
+    b.cli("-m", "m", "emit", "oops")
+    b.join(a.address)
+    fleet.time.sleep(20)
+    if is_during_clash:
+        a.cli("model", "drop", "m", "--yes")
+        fleet.time.sleep(20)
+    away.start()
+    fleet.time.sleep(20)
+    (a if is_during_clash else b).cli("model", "drop", "m", "--type", "events", "--yes")
+    fleet.time.sleep(30)
+    assert [each.text("-m", "m", "ls") for each in (a, b, away)] == [""] * 3
