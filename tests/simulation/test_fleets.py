@@ -95,6 +95,7 @@ KEPT = {
     "the same, with drops": (22, "edge deleting ttl"),
     "a new link sent duplicates until it had filled a distant line": (49, "edge deleting ttl"),
     "the server that had sent most was dialled last": (27, "transfer deleting ttl"),
+    "a stalled link was taken for idle, and began again": (59, "edge deleting ttl"),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,

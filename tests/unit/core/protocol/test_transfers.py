@@ -166,6 +166,18 @@ def test_links_that_return_before_the_one_that_has_come_furthest_wait_for_it():
     assert site.run(LEAD_S + 40, until=site.is_agreed)
 
 
+def test_clocks_that_differ_during_a_transfer_do_not_start_it_again():
+    site = Site()
+    filled(site.servers[0], is_snapshot=False)
+    site.dial()
+    site.run(5)
+    receiving, sending = site.lines[0].links
+    assert not sending.exchange.hash_clocks()
+    receiving.exchange.restart_all()
+    assert site.run(20, until=site.is_agreed)
+    assert site.down < 1.2 * 300_000
+
+
 def test_a_piece_that_does_not_follow_the_last_one_ends_the_link():
     piece = Piece(source(1), 5, 100, b"x" * 10)
     with pytest.raises(RemoteProtocolError, match="misplaced"):
