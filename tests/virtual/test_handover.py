@@ -3,10 +3,12 @@
 import json
 import random
 import signal
+from unittest.mock import Mock
 
 import pytest
 from support.waiting import until
 
+from scuttled.core.node import handover
 from scuttled.errors import Unavailable
 
 KEYS = 40
@@ -100,6 +102,76 @@ def test_forget_does_not_warn_of_writes_that_have_arrived_since(fleet):
     assert forget(fleet, a, "b") == "b is forgotten\n"
 
 
+@pytest.mark.parametrize("how", ["stopped", "killed"])
+def test_a_member_that_is_off_does_not_count_while_a_running_one_lacks_the_writes(fleet, how):
+    a, b, c = fleet.mesh("a", "b", "c")
+    for way in fleet.ways(c, a):
+        way.bytes_per_s = 10_000
+    backlog(fleet, b, a, takes_s=100)
+    until(lambda: len(c.state()) == KEYS, "the keys to reach c")
+    b.stop() if how == "stopped" else b.kill9()
+    fleet.time.sleep(15)
+    assert ONLY_HERE in leave(c, "--timeout", "5s")
+    assert "c stopped with up to" in forget(fleet, a, "c")
+
+
+def test_a_stopped_member_does_not_count_while_one_that_is_cut_off_lacks_the_writes(fleet):
+    a, b, c = fleet.mesh("a", "b", "c")
+    for way in fleet.ways(a, b, c):
+        way.block()
+    b.cli("set", "k", "v", "--wait", "1")
+    b.stop()
+    fleet.time.sleep(30)
+    assert f"1 write {ONLY_HERE}" in leave(c)
+
+
+def test_the_last_of_three_to_stop_does_not_warn(fleet):
+    a, b, c = fleet.mesh("a", "b", "c")
+    a.stop()
+    b.cli("set", "k", "v")
+    assert "warning" not in leave(b)
+    assert "warning" not in leave(c)
+
+
+def test_counting_what_is_left_does_not_decode_each_write(fleet, monkeypatch):
+    """With a million keys, that would take longer than Docker waits."""
+    a, b = fleet.mesh("a", "b")
+    a.stop()
+    b.set_many({f"k{number}": "" for number in range(10_000)})
+    monkeypatch.setattr(handover, "timestamp_of", decode := Mock(wraps=handover.timestamp_of))
+    assert f"10,000 writes {ONLY_HERE}" in leave(b)
+    assert decode.call_count < 100
+
+
+@pytest.mark.parametrize("then", ["nothing", "a restart", "a return"])
+def test_forget_warns_of_a_member_that_was_killed_during_a_transfer(fleet, then):
+    a, b = fleet.mesh("a", "b")
+    backlog(fleet, b, a, takes_s=30)
+    fleet.time.sleep(5)
+    b.kill9()
+    for way in fleet.ways(a, b):
+        way.heal()
+    if then == "a restart":
+        a.restart()
+    elif then == "a return":
+        b.start().wait("--synced")
+        b.kill9()
+    assert ("b went off before" in forget(fleet, a, "b")) == (then != "a return")
+
+
+def test_forget_warns_of_a_member_that_was_killed_while_it_passed_writes_on(fleet):
+    a, b, c = fleet.mesh("a", "b", "c")
+    for way in fleet.ways(c, a):
+        way.bytes_per_s = 20_000
+    for way in fleet.ways(b, a):
+        way.block()
+    backlog(fleet, b, c, takes_s=1)
+    leave(b)
+    fleet.time.sleep(10)
+    c.kill9()
+    assert "c went off before" in forget(fleet, a, "c")
+
+
 def test_one_peer_is_enough(fleet):
     a, b, c = fleet.mesh("a", "b", "c")
     backlog(fleet, b, a, takes_s=60)
@@ -122,9 +194,28 @@ def test_a_second_sigterm_ends_the_wait(fleet):
     a, b = fleet.mesh("a", "b")
     backlog(fleet, b, a, takes_s=20)
     b.send_signal(signal.SIGTERM)
-    fleet.time.sleep(1)
+    fleet.time.sleep(1.1)
     assert stopping_s(fleet, b) <= 2.1
     assert ONLY_HERE in b.log()
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_that_a_wrapper_repeats_does_not_end_the_wait(fleet, number):
+    a, b = fleet.mesh("a", "b")
+    backlog(fleet, b, a, takes_s=4)
+    b.send_signal(number)
+    fleet.time.sleep(0.1)
+    b.send_signal(number)
+    assert b.ended() == 0
+    assert len(a.state()) == KEYS
+
+
+def test_a_command_during_the_hand_over_reports_that_the_daemon_is_stopping(fleet):
+    a, b = fleet.mesh("a", "b")
+    backlog(fleet, b, a, takes_s=20)
+    b.send_signal(signal.SIGTERM)
+    fleet.time.sleep(1)
+    assert "daemon is stopping" in b.fails(69, "status")
 
 
 def test_sigterm_shortens_the_wait_of_leave(fleet):

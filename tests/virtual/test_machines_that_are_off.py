@@ -1,6 +1,11 @@
 """A machine that is off holds up the clean-up of the others only until their space is short."""
 
+import random
+from contextlib import suppress
+
 import pytest
+
+from scuttled.errors import StorageError
 
 SMALL = {"SCUTTLED_MAX_SIZE": "1MB", "SCUTTLED_KEEP_DELETED": "1s"}
 LEFT_OUT = "cleaned up without waiting for b"
@@ -121,6 +126,139 @@ def test_writes_go_on_after_a_long_downtime_that_no_member_can_confirm(fleet):
     a.clock_ahead_s = 0
     fleet.time.sleep(2)
     assert "lease" in a.state(), "only the clock had ended it"
+
+
+@pytest.mark.parametrize("downtime_s", [0, 600, 86_400])
+def test_keys_of_earlier_runs_are_collected_although_no_member_confirms_the_clock(
+    fleet, downtime_s
+):
+    a, b = fleet.mesh("a", "b", env=SMALL)
+    a.cli("set", "lease", "v", "--ttl", "1h")
+    b.stop()
+    for run in range(16):
+        a.stop()
+        a.clock_ahead_s += downtime_s if run else 86_400
+        a.start()
+        fleet.time.sleep(4)
+        a.cli("model", "create", "default", "--ttl", "1s")
+        a.set_many({f"token/{run}/{number}": "x" * 25_000 for number in range(10)})
+    assert a.node.models["default"].lookup(b"lease") is not None, "it has had only minutes"
+
+
+def test_a_start_with_a_wrong_clock_does_not_end_the_leases_of_the_last_run(fleet):
+    a, b = fleet.mesh("a", "b", env=SMALL)
+    b.stop()
+    a.stop()
+    a.clock_ahead_s = 86_400
+    a.start().cli("model", "create", "default", "--ttl", "1h")
+    a.set_many({f"k{number}": "x" * 25_000 for number in range(36)})
+    a.stop()
+    a.clock_ahead_s += 7200
+    a.start()
+    fleet.time.sleep(60)
+    assert "scuttled forget b" in a.ask("status")["diagnoses"][0]["hint"]
+    a.clock_ahead_s -= 7200
+    fleet.time.sleep(2)
+    assert len(a.state()) == 36
+
+
+def test_a_peer_whose_clock_was_steady_shows_that_leases_have_had_their_time(fleet):
+    a, b, c = fleet.mesh("a", "b", "c", env=SMALL)
+    b.kill9()
+    a.cli("model", "create", "default", "--ttl", "5m")
+    a.set_many({f"k{number}": "x" * 25_000 for number in range(30)})
+    a.wait("--peers", "1")
+    fleet.time.sleep(10)
+    c.stop()
+    fleet.time.sleep(280)
+    c.start()
+    fleet.time.sleep(30)
+    assert tombstones(c) == 0
+
+
+def test_peers_that_share_a_wrong_clock_do_not_end_leases(fleet):
+    a, b, c = fleet.mesh("a", "b", "c", env=SMALL)
+    a.cli("model", "create", "default", "--ttl", "1h")
+    a.set_many({f"k{number}": "x" * 25_000 for number in range(30)})
+    a.wait("--synced")
+    a.clock_ahead_s = c.clock_ahead_s = 86_400
+    fleet.time.sleep(300)
+    assert (a.missed(), tombstones(a)) == ({"b"}, 30)
+    a.clock_ahead_s = c.clock_ahead_s = 0
+    fleet.time.sleep(60)
+    assert [len(daemon.state()) for daemon in (a, b, c)] == [30, 30, 30]
+
+
+@pytest.mark.parametrize("steady", [7, [7], [[1]], [["", 0]], [[0, -1]], [[0, None]]])
+def test_invalid_periods_in_the_row_of_a_peer_are_ignored(fleet, steady):
+    a, b, c = fleet.mesh("a", "b", "c", env=SMALL)
+    a.node.members.steady = steady
+    b.kill9()
+    c.stop()
+    fleet.time.sleep(100)
+    c.start()
+    write_tokens(fleet, c)
+
+
+@pytest.mark.parametrize("drops", [False, True])
+def test_writes_go_on_while_the_machine_rejoins_over_a_slow_line(fleet, drops):
+    """A key that the snapshot has already carried is replaced by a lease, and another deleted."""
+    a, b = fleet.mesh("a", "b", env=SMALL)
+    a.set_many({"leased": "old", "deleted": "old"})
+    b.stop()
+    rng = random.Random(1)
+    a.set_many({f"k{number}": rng.randbytes(5000) for number in range(80)})
+    write_tokens(fleet, a, 20)
+    for way in fleet.ways(a, b):
+        way.bytes_per_s = 15_000
+    b.start()
+    with a.client() as client:
+        for number in range(400):
+            client.set(f"token/{number}/new", rng.randbytes(5000), ttl=1)
+            if number == 20:
+                client.set("leased", "new", ttl=1)
+                client.delete("deleted")
+            if drops and number % 20 == 19:
+                fleet.network.cut_all(b.address)
+            fleet.time.sleep(0.5)
+            if "merged with the whole state" in b.log():
+                break
+    assert "merged with the whole state" in b.log()
+    fleet.time.sleep(100)
+    assert b.state() == a.state()
+    assert len(b.state()) == 80
+
+
+def test_two_sides_that_are_short_of_space_do_not_take_turns_to_rejoin_for_ever(fleet):
+    a, b = fleet.mesh("a", "b", env=SMALL)
+    rng = random.Random(1)
+    a.set_many({f"k{number}": rng.randbytes(5000) for number in range(150)})
+    b.wait("--synced")
+    for way in fleet.ways(a, b):
+        way.bytes_per_s = 40_000
+        way.block()
+    for number in range(260):
+        if number == 60:
+            a.resume()
+        for daemon in (a, b):
+            with suppress(StorageError):
+                daemon.ask(
+                    "set", key=f"{number}", kind="bytes", value=rng.randbytes(5000), ttl_ms=1
+                )
+        fleet.time.sleep(0.5)
+    assert 2 <= (a.log() + b.log()).count("merged with the whole state") <= 3
+
+
+def test_a_dry_run_starts_no_clean_up(fleet):
+    a, b = fleet.mesh("a", "b", env=SMALL)
+    b.stop()
+    write_tokens(fleet, a, 16)
+    fleet.time.sleep(10)
+    lines = "".join(f"k{number}={'x' * 10_000}\n" for number in range(70)).encode()
+    message = a.fails(74, "import", "--dry-run", "--format", "env", "-", stdin=lines)
+    assert "nothing imported" in message
+    fleet.time.sleep(10)
+    assert tombstones(a) == 16
 
 
 def test_a_rejected_import_names_the_expired_keys_and_fits_later(fleet):

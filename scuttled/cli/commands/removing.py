@@ -15,7 +15,7 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
     NODE is a name, an id or the beginning of one. Deletions no longer wait for it. Fails with 1
     while it answers. If it comes back, it is a member again. If it has missed deletions that were
     cleaned up meanwhile, it merges its state with that of the others, and reports the result.
-    Warns if it has stopped with writes that only it had.
+    Warns if it is known to have writes that this node lacks.
 
     Examples:
         scuttled members                  # who is silent

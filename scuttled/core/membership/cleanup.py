@@ -22,7 +22,7 @@ query. (Otherwise a member that the asker did not know could bring back what was
 (node/capacity). A node that is short of space asks only the others, and publishes their cut under
 the whole roster, with the number of those that agreed. So all nodes collect, whatever their limit
 or release. The members that were left out still count for all else, such as `--wait all`. They
-return below the floor, and rejoin.
+return below the floor, and rejoin. Until that is done, they are left out as if they were still off.
 
 *Folds.* Each life of a node, and each program that ever wrote, is a source in the clock. A fold
 replaces the inactive ones by one name (replica/folds). Any node could do that at any time. To avoid
@@ -43,8 +43,11 @@ from math import inf
 from scuttled.core.membership.membership import Cut, Member, Membership
 from scuttled.core.membership.queries import Inquiry, Queries
 from scuttled.core.notices import Notices
+from scuttled.core.protocol.handshake import lies_below
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Times
+from scuttled.core.protocol.sender import Sending
+from scuttled.core.protocol.session import Session, State
 from scuttled.core.replica.change import Slot
 from scuttled.core.replica.folds import FOLD_SOURCES_MAX, FOLDED_MAX
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
@@ -71,6 +74,8 @@ class Progress:
 
     # True while space is so short that the tombstones do not wait for members that are off.
     is_urgent: bool = False
+    # While `is_urgent`, the sessions with peers that have yet to get our whole state.
+    rejoining: dict[NodeId, Session] = field(default_factory=dict)
     # The cut and the roster with which the tombstones were examined. There may be a million, and
     # none can be collected for days while a member is away. So this is repeated only when one of
     # the two has changed, or at `examine_s`.
@@ -92,6 +97,23 @@ class Progress:
             self.inquiry.close()
         self.asked = {}
         self.inquiry = None
+
+
+def _rejoining(model: Scuttlebutt, links: Iterable[Link]) -> dict[NodeId, Session]:
+    """Return the sessions with the peers that are below our floor until a later RESET, by peer.
+
+    Raising the floor costs these nothing. Any other peer would have to rejoin once more.
+    """
+    found = {}
+    for link in links:
+        if (session := link.exchange.sessions.get(model.name)) is None:
+            continue
+        ours, theirs = session.our_clock, session.their_clock
+        is_below = ours and theirs and session.rejoining and lies_below(theirs, ours, model.folds)
+        is_sent = session.state is State.SENDING_SNAPSHOT and session.sender.mode is Sending.NOTHING
+        if is_below and not is_sent:
+            found[link.peer_id] = session
+    return found
 
 
 class Cleanup:
@@ -116,8 +138,8 @@ class Cleanup:
         self._progress: defaultdict[str, Progress] = defaultdict(Progress)
         # How far the wall clock may be ahead (see node/expiry). That time ages no tombstone.
         self.doubt_ms = 0
-        # The wall clock has made no step since this time, so it shows the true age of later writes.
-        self.steady_since_ms = 0
+        # Pairs of a time and a smaller doubt, which applies to all that was written since then.
+        self.steady: Sequence[tuple[int, int]] = ()
         # The members that are off, and without which this run has collected tombstones.
         self._left_out: set[NodeId] = set()
         self._budget = 0  # how many more tombstones may be examined in this turn of the event loop
@@ -151,6 +173,7 @@ class Cleanup:
             if progress.is_urgent != (model.name in urgent):
                 progress.is_urgent = model.name in urgent
                 progress.basis = None
+            progress.rejoining = _rejoining(model, links) if progress.is_urgent else {}
             changed = self._fold(model, progress, now)
             if isinstance(model, Slots) and not model.is_system:
                 changed |= self._maintain_model(model, progress, links, now, alone=alone)
@@ -215,13 +238,16 @@ class Cleanup:
         """Return a function that checks whether all members cover a timestamp of a source.
 
         Returns None while the session with a linked peer is not open, or a snapshot waits for its
-        next link and space is not short. `agreed` is what all members have on disk, or None if
-        there are no others. The function is valid only at this moment.
+        next link. If space is short, no snapshot is awaited. `agreed` is what all members have
+        on disk, or None if there are no others. The function is valid only at this moment.
         """
-        if self._is_needed(model.name) and not self._progress[model.name].is_urgent:
+        progress = self._progress[model.name]
+        if self._is_needed(model.name) and not progress.is_urgent:
             return None
         clocks = [] if agreed is None else [Clock(agreed, model.folds)]
         for link in links:
+            if link.peer_id in progress.rejoining:
+                continue
             # A peer that accepts no updates would never confirm one.
             if link.sends and model.name not in link.exchange.stopped:
                 session = link.exchange.sessions.get(model.name)
@@ -254,7 +280,8 @@ class Cleanup:
 
         others = {member.node_id: member.life for member in members.others(now.wall_ms)}
         if progress.is_urgent:
-            others = {n: life for n, life in others.items() if not self._is_off(n)}
+            awaited = (n for n in others if not (self._is_off(n) or n in progress.rejoining))
+            others = {node_id: others[node_id] for node_id in awaited}
         progress.missing = [node_id for node_id in others if members.is_down(node_id)]
         if progress.missing:
             # Nothing can be found out until they are back or forgotten.
@@ -295,11 +322,14 @@ class Cleanup:
             self._left_out |= off
             self._notices.warn(self.left_out_message(wall_ms))
 
-    def left_out_message(self, wall_ms: int) -> str:
-        """Return a message about the members that tombstones did not wait for, or ""."""
+    def left_out(self, wall_ms: int) -> list[str]:
+        """Return the names of the members that tombstones did not wait for."""
         members = (m for m in self._members.others(wall_ms) if m.node_id in self._left_out)
-        names = sorted((m.name or m.node_id.hex() for m in members), key=natural_key)
-        if not names:
+        return sorted((m.name or m.node_id.hex() for m in members), key=natural_key)
+
+    def left_out_message(self, wall_ms: int) -> str:
+        """Return a message about these members, or "" if there are none."""
+        if not (names := self.left_out(wall_ms)):
             return ""
         return (
             "a member ran short of space, so deleted and expired keys were cleaned up without "
@@ -313,21 +343,23 @@ class Cleanup:
     ) -> bool:
         """Remove the next tombstones that are stable and old enough. Returns whether it did."""
         cutoff_ms = self._cutoff_ms(now)
-        removed = model.collect(is_stable, cutoff_ms, alone=alone)
+        is_due = is_stable
         if progress.is_urgent and self.doubt_ms:
-            steady = self.steady_since_ms * TICKS_PER_MS
-            removed += model.collect(
-                lambda source, time: time >= steady and is_stable(source, time),
-                cutoff_ms + self.doubt_ms,
-                alone=alone,
-            )
-        return removed > 0
+            cutoff_ms += self.doubt_ms
+            old = (t for t in model.oldest_tombstones() if self._is_old(t, progress, now))
+            due = {(t.source, t.timestamp) for t in old if is_stable(t.source, t.timestamp)}
+            is_due = lambda source, time: (source, time) in due  # noqa: E731
+        sending = (s for s in progress.rejoining.values() if s.state is State.SENDING_SNAPSHOT)
+        sent_to = min((session.acked for session in sending), default=inf)
+        return model.collect(is_due, cutoff_ms, alone=alone, sent_to=sent_to) > 0
 
     def _is_old(self, tombstone: Slot, progress: Progress, now: Instant) -> bool:
         """Return whether a tombstone is old enough for `_collect`."""
-        is_steady = tombstone.timestamp >= self.steady_since_ms * TICKS_PER_MS
-        lead_ms = self.doubt_ms if progress.is_urgent and is_steady else 0
-        return died_ms(tombstone) <= self._cutoff_ms(now) + lead_ms
+        written_ms = tombstone.timestamp // TICKS_PER_MS
+        periods = self.steady if progress.is_urgent else ()
+        doubts = (doubt_ms for since_ms, doubt_ms in periods if since_ms <= written_ms)
+        doubt_ms = min(doubts, default=self.doubt_ms)
+        return died_ms(tombstone) <= self._cutoff_ms(now) + self.doubt_ms - doubt_ms
 
     def _has_old_tombstones(self, model: Slots, progress: Progress, now: Instant) -> bool:
         """Return whether some tombstones may be old enough.

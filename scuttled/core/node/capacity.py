@@ -13,14 +13,16 @@ than is free, in memory or on disk: collecting them would at least double it. Th
 longer waits for members that are off (membership/cleanup).
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
+from shlex import quote
 
+from scuttled.core.membership.membership import Member
 from scuttled.core.node.catalog import Catalog
 from scuttled.core.replica.slots import Slots
 from scuttled.errors import StorageError
-from scuttled.util.units import format_bytes
+from scuttled.util.units import format_bytes, format_names
 
 MEMORY_HINT = "delete unused data (scuttled model ls), or raise storage.max_size on all nodes"
 DISK_FULL = "the disk is full; reads, deletions and gossip continue"
@@ -45,6 +47,8 @@ class Capacity:
         self.disk_space: float = inf
         # The size of the latest write that was rejected only because of tombstones, until it fits.
         self._rejected_bytes = 0
+        # Returns the members that are off, and have to confirm the wall clock. The node sets it.
+        self.clock_waits_for: Callable[[], list[Member]] = list
 
     def used(self) -> int:
         """Measure all models, and return their size in bytes."""
@@ -83,10 +87,17 @@ class Capacity:
         size = sum(self._collectable().values())
         if size <= MINOR_SHARE * self._total:
             return MEMORY_HINT
+        share = f"{format_bytes(size)} are deleted or expired keys"
+        if off := self.clock_waits_for():
+            names = [member.name or member.node_id.hex() for member in off]
+            return (
+                f"{share}; they age only while a machine runs, until its clock is confirmed by "
+                f"{format_names(names)}: wait, raise storage.max_size, start what is off or, if it "
+                f"is gone for good: scuttled forget {quote(names[0])}"
+            )
         return (
-            f"{format_bytes(size)} are deleted or expired keys: wait until they are older than "
-            "cluster.keep_deleted and all running members have them (scuttled status), or raise "
-            "storage.max_size on all nodes"
+            f"{share}: wait until they are older than cluster.keep_deleted and all running members "
+            "have them (scuttled status), or raise storage.max_size on all nodes"
         )
 
     def _disk_full_error(self, growth: int) -> StorageError:
@@ -113,12 +124,14 @@ class Capacity:
                 message = f"write rejected: keys use {share} (storage.max_size)"
                 raise StorageError(message, hint=self.memory_hint)
 
-    def check_growth(self, growth: int) -> None:
+    def check_growth(self, growth: int, *, is_preview: bool = False) -> None:
         """Raise StorageError if there is no room for `growth` more bytes.
 
-        Writes that do not grow the data are always allowed, even above the limit.
+        Writes that do not grow the data are always allowed, even above the limit. A rejection makes
+        space short if the write would fit without the tombstones, unless it `is_preview`.
         """
-        self._rejected_bytes = growth  # `models_to_free` discards it if it can never fit
+        if not is_preview:
+            self._rejected_bytes = growth  # `models_to_free` discards it if it can never fit
         if growth > self.disk_space:
             raise self._disk_full_error(growth)
         used = self.used()
@@ -128,7 +141,8 @@ class Capacity:
             message = f"write rejected: keys would use {size} (storage.max_size)"
             message = f"{message}, {format_bytes(excess)} too much"
             raise StorageError(message, hint=self.memory_hint)
-        self._rejected_bytes = 0
+        if not is_preview:
+            self._rejected_bytes = 0
 
     @contextmanager
     def granted(self) -> Iterator[None]:

@@ -3,7 +3,9 @@
 A write is *unshared* unless another member is known to hold it: that member wrote it, or has
 acknowledged it on a link of this run, or it was shared when an earlier run stopped. The writes of
 programs, npm peers and former members count like this node's own. As for `--wait`, only members
-with a disk count, unless no node has one.
+with a disk count, unless no node has one. A member that is off may be retired, too. So it does not
+count if this node has had a link to one that runs. The same holds for a member that was stopped,
+compared with one that is only down.
 
 The daemon waits for the linked daemons that are most likely to keep the writes: those with a disk,
 and of these the ones that do not stop, too. One without a disk is better than none, as it relays.
@@ -15,22 +17,21 @@ The result is in the node's row of `_members`, until the next stop:
                  "last": [[model, source, timestamp], ...]: the last unshared write of some models}
 
 The row is first written before the wait, since a backlog may keep a later one from arriving. So it
-may overstate. A reader compares `last` with its own clocks.
+may overstate. A reader compares `last` with its own clocks. If there is no such row, as after a
+crash, it only knows what it had not finished receiving.
 """
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from functools import cache
-from math import inf
 from typing import Any
 
 from scuttled.core.membership.membership import Member
 from scuttled.core.node.node import Node
 from scuttled.core.protocol.link import Link
-from scuttled.core.replica.change import slot_of
+from scuttled.core.replica.change import EXPIRES, KIND_AT, slot_of
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
-from scuttled.core.replica.update import NodeId, Source, node_of, timestamp_of
+from scuttled.core.replica.update import TIMESTAMP_MAX, NodeId, Source, node_of, stamp, timestamp_of
 
 MODELS_MAX = 16  # named in the row; those with the most unshared writes
 
@@ -57,14 +58,15 @@ class Handover:
         if not (self._others() or node.catch_up.is_blank):
             self._members.handover = {}
             return 0
-        keepers = self._keepers()
+        holders = self._holders()
         shared = max((time for m in node.user_models() for _, time in m.clock.items()), default=0)
         found = []
         for model in node.user_models():
             count, last = 0, (Source(b""), 0)
-            for _, source, time in self._unshared(model, keepers):
-                count, last = count + 1, (source, time)
-                shared = min(shared, time - 1)
+            for _, entries in self._unshared(model, holders):
+                record, source = entries[-1]
+                count, last = count + len(entries), (source, timestamp_of(record))
+                shared = min(shared, timestamp_of(min(entries)[0]) - 1)
             if count:
                 found.append((count, [model.name, last[0].hex(), last[1]]))
         found.sort(reverse=True)
@@ -79,9 +81,7 @@ class Handover:
         links = self._best_links()
         # A link may break and return. Its peer is awaited until it is known to be off.
         takers = {link.peer_id for link in links} or {
-            node_id
-            for node_id in self._takers & members.known.keys()
-            if not (members.is_down(node_id) or node_id in members.stopped)
+            node_id for node_id in self._takers & members.known.keys() if not self._absence(node_id)
         }
         if takers != self._takers:
             self._takers, self._cursors = takers, {}
@@ -89,7 +89,7 @@ class Handover:
             return False
         if node.durability.is_writing:
             return True
-        holders = takers | (self._keepers() - members.stopped.keys())
+        holders = takers | {n for n in self._holders() if not self._absence(n)}
         for model in node.user_models():
             if links and all(model.name in link.exchange.stopped for link in links):
                 continue
@@ -102,11 +102,19 @@ class Handover:
     def _others(self) -> list[Member]:
         return [m for m in self._members.known.values() if m.node_id != self._node.author.node_id]
 
-    def _keepers(self) -> set[NodeId]:
+    def _absence(self, node_id: NodeId) -> int:
+        """Return 0 for a member that runs, 1 if it is down, and 2 if it was stopped."""
+        return 2 if node_id in self._members.stopped else int(self._members.is_down(node_id))
+
+    def _holders(self) -> set[NodeId]:
         """Return the members on which a write is safe."""
         others = self._others()
-        with_disk = {member.node_id for member in others if not member.memory}
-        return with_disk if with_disk or self._members.stored else {m.node_id for m in others}
+        with_disk = [member for member in others if not member.memory]
+        keepers = with_disk if with_disk or self._members.stored else others
+        # Of the others, this node can't tell whether they lack anything.
+        met = [m for m in keepers if m.acked is not None or m.node_id in self._node.links]
+        limit = min((self._absence(member.node_id) for member in met), default=2)
+        return {member.node_id for member in keepers if self._absence(member.node_id) <= limit}
 
     def _best_links(self) -> list[Link]:
         """Return the links to the daemons that are most likely to keep what they get."""
@@ -126,8 +134,12 @@ class Handover:
 
     def _unshared(
         self, model: Scuttlebutt, holders: Collection[NodeId], start: int = 0
-    ) -> Iterator[tuple[int, Source, int]]:
-        """Yield position, source and timestamp of the writes that no holder is known to have."""
+    ) -> Iterator[tuple[int, list[tuple[bytes, Source]]]]:
+        """Yield records and sources of the writes that no holder is known to have.
+
+        They come by segments of the log, each with the position at which it begins. There may be
+        millions, and the time to stop is short, so an entry costs only one comparison.
+        """
         node = self._node
         if node.author.is_reader:  # no peer takes its word
             return
@@ -144,18 +156,30 @@ class Handover:
         # The member that had the writes of earlier runs may be gone, if all others are linked.
         loaded = self._loaded.get(model.name, 0) if len(clocks) < len(holders) else 0
 
-        @cache
-        def held_to(source: Source) -> float:
-            if node_of(source) in holders:
-                return inf
-            return max((clock[source] for clock in clocks), default=0)
-
-        for position, record, source in model.log.entries(start):
-            time = timestamp_of(record)
-            if time <= held_to(source) or (position < loaded and time <= self._shared):
-                continue
-            if not (isinstance(model, Slots) and model.has_expired(slot_of(record))):
-                yield position, source, time
+        log = model.log
+        while start < log.end:
+            is_loaded = start < loaded
+            piece = log.piece(start, min(loaded, log.end) if is_loaded else log.end)
+            lacks_from = {}
+            for source in set(piece.sources):
+                times = [self._shared if is_loaded else 0, *(clock[source] for clock in clocks)]
+                is_theirs = node_of(source) in holders
+                time = TIMESTAMP_MAX if is_theirs else min(max(times) + 1, TIMESTAMP_MAX)
+                lacks_from[source] = stamp(time)
+            entries = [
+                (record, source)
+                for record, source in zip(piece.records, piece.sources, strict=True)
+                if record is not None and record >= lacks_from[source]
+            ]
+            if isinstance(model, Slots) and model.tombstones:
+                entries = [
+                    (record, source)
+                    for record, source in entries
+                    if not (record[KIND_AT] & EXPIRES and model.has_expired(slot_of(record)))
+                ]
+            if entries:
+                yield start, entries
+            start = piece.next
 
 
 def left_behind(node: Node, member: Member) -> int:
@@ -170,6 +194,19 @@ def left_behind(node: Node, member: Member) -> int:
             if model is None or not model.clock.covers(Source(bytes.fromhex(source)), time):
                 return _number(member.handover.get("count"))
     return 0
+
+
+def was_cut_short(node: Node, member: Member) -> bool:
+    """Return whether a member went off without a hand-over, and had more than this node has."""
+    if member.handover and member.node_id in node.members.stopped:
+        return False
+    for model in node.user_models():
+        if not model.clock.covers_all(member.unreceived.get(model.name, {}).items()):
+            return True
+        # A restart forgets that. But updates of the member that no commit has followed remain.
+        if any(node_of(source) == member.node_id for *_, source in model.log.missing(model.clock)):
+            return True
+    return False
 
 
 def _number(value: object) -> int:

@@ -71,6 +71,8 @@ RECORD_OVERHEAD = 3
 SCAN_ENTRIES_MAX = 16_384
 # A smaller update is never sent in pieces, nor is one that fits into the window.
 PIECES_BYTES_MIN = 8 << 10
+# Updates of a snapshot that a sender remembers on a narrow line. Beyond that it sends duplicates.
+SENT_MAX = 65_536
 
 Runs = dict[Source, list[bytes]]
 
@@ -112,6 +114,9 @@ class Sender:
         self._their_folds: set[Source] = set()
         # Stretches [start, stop) not to send: ascending, disjoint, above the cursor, maybe empty.
         self._skips: list[tuple[int, int]] = []
+        # The records of this round's snapshot, by hash. A lease moves to the end of the log when it
+        # ends, and with a second copy of each the cursor might never get there.
+        self._sent: set[tuple[Source, int]] = set()
         self._newest_to = 0  # the end of the last stretch that was sent early
         # Revision of our clock up to which the peer knows every entry.
         self.committed = 0
@@ -152,6 +157,7 @@ class Sender:
         self.committed = 0
         self._checked_to = self.cursor
         self._skips = []
+        self._sent.clear()
         self.flight.clear()
         self._resume = None if message.whole else message.resume
         self._transfer = self._elsewhere = None
@@ -169,6 +175,7 @@ class Sender:
         self.mode = Sending.SNAPSHOT
         self.theirs = Clock(folds=self.model.folds)
         self._skips = []
+        self._sent.clear()
 
     def end_snapshot(self) -> None:
         """Forget the transfer of a snapshot, because the peer no longer needs one."""
@@ -269,6 +276,10 @@ class Sender:
         had_left = self.left
         number = self._note_frame(size, stop, now, is_needed=is_snapshot or piece is not None)
         if is_snapshot:
+            if self._is_narrow:
+                if len(self._sent) + sum(map(len, runs.values())) > SENT_MAX:
+                    self._sent.clear()
+                self._sent.update((s, hash(r)) for s, run in runs.items() for r in run)
             end = None
             if not (runs or piece):
                 clock = self._clock_sent(stop)
@@ -389,7 +400,7 @@ class Sender:
         """
         log = self.model.log
         skips = self._skips
-        theirs = self.theirs
+        theirs, sent = self.theirs, self._sent
         may_wait = self._elsewhere is not None and self.mode is Sending.DELTAS and self._is_narrow
         elsewhere = self._elsewhere if may_wait else None
         self.waits, self._large = False, None
@@ -417,6 +428,8 @@ class Sender:
                 if source not in known:
                     known[source] = stamp(theirs[source])
                 if record is not None and record[:STAMP_BYTES] > known[source]:
+                    if sent and (source, hash(record)) in sent:
+                        continue
                     cost = len(record) + RECORD_OVERHEAD
                     if elsewhere is not None and elsewhere[source]:
                         self.cursor, self.waits = position, True
@@ -493,7 +506,8 @@ class Sender:
                 budget -= len(record) + RECORD_OVERHEAD
                 if budget < 0:
                     break
-                if record[:STAMP_BYTES] > known[source]:
+                is_sent = self._sent and (source, hash(record)) in self._sent
+                if record[:STAMP_BYTES] > known[source] and not is_sent:
                     size += len(record) + RECORD_OVERHEAD
                     newest.append((record, source))
             start = position
@@ -595,6 +609,7 @@ class Sender:
         """Return the current and the maximum size of everything that is held (I7)."""
         return {
             "stretches to skip": (len(self._skips), SKIPS_MAX),
+            "updates of a snapshot": (len(self._sent), SENT_MAX),
             "sources that the peer has": (len(self.theirs), 2 * SOURCES_MAX),  # its and ours
             "sources that it confirmed": (len(self.confirmed), SOURCES_MAX),
             **self.flight.bounds(),

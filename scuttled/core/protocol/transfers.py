@@ -17,7 +17,8 @@ An update that is larger than the window goes in pieces, so it need not fit into
 
 A snapshot has one more condition. The receiver has gathered values that may be deleted before it
 returns, so it needs the tombstones that were written since. The sender does not collect for HOLD_S
-after the link has ended. If it has collected one that was not sent, the transfer starts again.
+after the link has ended, unless space is short. If it has collected one that was not sent, and that
+had replaced a value, the transfer starts again.
 
 The parts of a snapshot are not passed on, so neighbours that all need it never see duplicates.
 Instead, a receiver names its *site* in a WAIT: itself, and its peers on fast links. Of receivers
@@ -65,7 +66,7 @@ class Outgoing:
         if not (is_same and self._log() is model.log and resume.cursor <= self.sent_to):
             return False
         # A join removes values without a tombstone.
-        has_tombstones = model.log.forgotten < max(resume.cursor, self._began_at)
+        has_tombstones = model.log.forgotten_deletion < max(resume.cursor, self._began_at)
         return not is_snapshot or (has_tombstones and self._joins == model.joins)
 
 

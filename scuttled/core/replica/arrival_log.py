@@ -198,6 +198,8 @@ class ArrivalLog:
         # The highest position of a collected tombstone. A reader at or below it may have missed a
         # deletion and has to start over.
         self.forgotten = first - 1
+        # The same without leases that had replaced nothing, for a reader that ends leases itself.
+        self.forgotten_deletion = first - 1
         # Entries that became holes, for the event `removed`. None if it has no observer.
         self.removed: list[tuple[bytes, Source]] | None = None
         # The sums of the last fingerprint by bucket, their total, and the hashes in them.
@@ -260,13 +262,15 @@ class ArrivalLog:
         assert record is not None, f"position {position} is a hole"
         return record, segment.sources[index]
 
-    def forget(self, position: int) -> None:
+    def forget(self, position: int, *, has_replaced: bool = True) -> None:
         """Record that the hole at `position` was a collected tombstone: no update replaces it."""
         self.forgotten = max(self.forgotten, position)
+        if has_replaced:
+            self.forgotten_deletion = max(self.forgotten_deletion, position)
 
     def forget_all(self) -> None:
         """Make every reader start over, since entries that it may have read were removed."""
-        self.forgotten = self.append(b"", Source(bytes(SOURCE_BYTES)))
+        self.forget(self.append(b"", Source(bytes(SOURCE_BYTES))))
         segment, index = self._find(self.forgotten)
         segment.make_hole(index)
         self.live -= 1

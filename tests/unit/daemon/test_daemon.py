@@ -11,7 +11,7 @@ from support.sockets import on_sockets
 from support.virtual_fleet import VirtualSignals
 
 from scuttled.config.config import load
-from scuttled.daemon.daemon import Daemon, serve
+from scuttled.daemon.daemon import REPEAT_S, Daemon, serve
 from scuttled.errors import CantCreate
 from scuttled.system.environment import Environment
 from scuttled.system.machine import user_name
@@ -44,6 +44,7 @@ async def test_a_second_ctrl_c_does_not_wait_for_callers(tmp_path):
             await deaf.answers(2)
             sent.send(signal.SIGINT)
             assert await idle.heard() is None
+            await trio.sleep(REPEAT_S)
             sent.send(signal.SIGINT)
             await trio.sleep_forever()
 

@@ -244,3 +244,18 @@ def test_tombstones_that_have_to_stay_hold_up_no_others(monkeypatch):
         last = model.discard(key, WALL)
     collected = [model.collect(lambda _, time: time == last.timestamp, WALL) for _ in range(3)]
     assert collected == [0, 1, 0]
+
+
+def test_beyond_a_snapshot_only_leases_that_have_replaced_nothing_are_collected():
+    model = a_map()
+    for key in ("deleted", "renewed", "sent"):
+        put(model, key)
+    model.discard("sent", WALL)
+    sent_to = model.log.end
+    model.discard("deleted", WALL)
+    for key in (b"renewed", b"new"):
+        model.fill(key, TEXT, b"v", WALL, WALL + 1)
+    model.expire(WALL + 1)
+    model.collect(lambda *rank: True, WALL + 1, sent_to=sent_to)
+    assert sorted(model.slot_names()) == [b"deleted", b"renewed"]
+    assert model.log.forgotten_deletion < sent_to <= model.log.forgotten

@@ -130,7 +130,7 @@ def test_a_bulk_that_is_too_large_writes_nothing(caller, size):
     """One that can never fit fails before its end."""
     caller.load("old", b"x" * 50_000)
     caller.node.capacity.max_bytes = 100_000
-    over = format_bytes(caller.node.capacity.used() + size + 4 * 240 - 100_000)
+    over = format_bytes(caller.node.capacity.used() + size + 4 * 232 - 100_000)
     for key in "abcd":
         with suppress(StorageError):
             caller.load(key, b"x" * (size // 4), model="new", more=True)

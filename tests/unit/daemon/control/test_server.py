@@ -85,7 +85,8 @@ _ODD_SETS = [
 ]  # fmt: skip
 
 
-async def test_sets_in_one_piece_have_the_same_result_as_one_by_one():
+async def test_sets_in_one_piece_have_the_same_result_as_one_by_one(monkeypatch):
+    monkeypatch.setattr("support.sockets.read_clocks", lambda: Instant(0.0, 10**13))
     rng = random.Random(1)
     asked = [
         _set(i, f"key{rng.randrange(9)}") | (rng.choice(_ODD_SETS) if rng.random() < 0.3 else {})
