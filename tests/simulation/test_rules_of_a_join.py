@@ -148,7 +148,7 @@ RULES = {
         a_peer_behind_the_one_that_joins,
     ),
     "linked peers confirm a deletion before it is forgotten": (
-        *(Cleanup.stability, "clocks.append(session.sender.confirmed)", "pass"),
+        *(Cleanup.stability, "clocks.append(session.settled)", "pass"),
         a_program_behind_a_stalled_link,
     ),
     "folded sources are covered": (

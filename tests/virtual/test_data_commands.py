@@ -225,7 +225,8 @@ def test_models_are_created_by_a_write_or_a_command_and_can_be_dropped(daemon):
     for again in (["create", "tags", "--type", "log"], ["drop", "tags", "--yes"]):
         assert "model 'tags' was dropped" in daemon.run("model", *again)[2]
     daemon.fails(1, "-m", "tags", "get", "k")
-    assert daemon.json("model", "drop", "s", "--yes") == [{"v": 1, "model": "s", "count": 0}]
+    dropped = daemon.json("model", "drop", "s", "--yes")
+    assert dropped == [{"v": 1, "model": "s", "type": "set", "count": 0}]
 
 
 GLOBS = ["a*b", "*", "a?b", "dir/", "/", "a\\b", "\\", "a\\*b", "a/b*/"]

@@ -245,7 +245,7 @@ def test_a_model_that_is_replaced_by_another_type_leaves_no_folds(tmp_path):
     old = node.model_to_write("m", "map")
     old.commit([(source(9, life), TICKS) for life in range(1, 10)])
     old.fold(old.clock.copy_times())
-    old.drop(1)
+    drop_for_clash(old, node.wall_ms)
     node.accepted(old)
     storage.save(node)
     node._archive(old)

@@ -1,6 +1,7 @@
 """Whether a peer is dialled with or without TLS, and who can make a node change that."""
 
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -118,5 +119,9 @@ async def in_the_clear_after(a, b, changed, *, refused=""):
             peer = a.dial(nursery, address)
             links = [] if refused else [True]
             await comes_true(lambda: refused in peer.reason and a.links_are_encrypted == links)
-        async with answering(changed.gossip.serve, address):
-            await comes_true(lambda: a.links_are_encrypted == [False])
+        # It may be brief: a link in the clear ends as soon as both know each other's key.
+        with patch.object(a.node, "establish", wraps=a.node.establish) as establish:
+            async with answering(changed.gossip.serve, address):
+                await comes_true(
+                    lambda: any(not call.args[0].channel.encrypted for call in establish.mock_calls)
+                )
