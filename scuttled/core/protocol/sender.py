@@ -179,6 +179,7 @@ class Sender:
 
     def end_snapshot(self) -> None:
         """Forget the transfer of a snapshot, because the peer no longer needs one."""
+        self._sent.clear()
         transfers, name = self._transfers or {}, self.model.name
         if name in transfers and transfers[name].is_snapshot:
             del transfers[name]
