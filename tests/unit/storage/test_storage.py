@@ -12,6 +12,7 @@ from support.nodes import MemoryDisk
 from support.scenes import TICKS, WALL, a_node, default, entries, put, source, state, write
 from support.stores import ME, Store, begun, opened, pieces, started
 
+from scuttled.core.node.catalog import drop_for_clash
 from scuttled.core.node.durability import HLC_AHEAD_TICKS
 from scuttled.core.replica.change import TEXT
 from scuttled.core.replica.checkpoint import Batch, ModelBatch
