@@ -47,6 +47,14 @@ class Window:
     def frame_bytes(self) -> int:
         return self.bytes // WINDOW_FRAMES
 
+    def follow(self, last: "Window") -> None:
+        """Begin with what the last link has shown, which ended in the middle of a transfer.
+
+        If it did not even deliver its first window, the line is narrow until it shows otherwise.
+        """
+        self.bytes = min(self.bytes, last.bytes if last.was_filled else WINDOW_BYTES_MIN)
+        self.is_slow = self.is_narrow = last.is_narrow or not last.was_filled
+
     def measure(self, unread_bytes: int, rtt_s: float) -> None:
         """Adapt to a round trip that began with `unread_bytes` in flight."""
         rtt_s = max(rtt_s, 1e-6)
@@ -61,6 +69,7 @@ class Window:
             self.is_narrow = self.is_slow and rtt_s - self.base_rtt_s > QUEUE_S / 3
         elif not self.was_filled:
             self.is_slow = self.bytes / self.base_rtt_s < SLOW_BYTES_PER_S
+            self.is_narrow &= self.is_slow
 
 
 # --- what is on the way to the peer ---

@@ -34,6 +34,7 @@ from math import inf
 from weakref import ref
 
 from scuttled.core.protocol.messages import Hello, Resume
+from scuttled.core.protocol.progress import Window
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.update import NodeId
 
@@ -100,6 +101,13 @@ class Transfers:
     outgoing: dict[str, Outgoing] = field(default_factory=dict)
     incoming: dict[str, Incoming] = field(default_factory=dict)
     linked_s: float = 0.0  # when the peer was last seen linked (monotonic)
+    window: Window | None = None  # that of the latest link
+
+    def begin_link(self, window: Window) -> None:
+        """Let the window of a new link follow the last one, if a transfer is to go on."""
+        if self.window is not None and any(each.carried for each in self.outgoing.values()):
+            window.follow(self.window)
+        self.window = window
 
 
 class TransferTable:

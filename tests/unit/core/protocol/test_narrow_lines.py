@@ -12,7 +12,7 @@ from scuttled.core.protocol.codec import FRAME_BYTES_MAX, Frames
 from scuttled.core.protocol.exchange import METERED_LAZY_S
 from scuttled.core.protocol.link import METERED_QUIET_S, METERED_SILENCE_S, SILENCE_S
 from scuttled.core.protocol.messages import METERED, RESUMES, ZLIB, Beat
-from scuttled.core.protocol.progress import FIRST_WINDOW_BYTES, QUEUE_S, Window
+from scuttled.core.protocol.progress import FIRST_WINDOW_BYTES, QUEUE_S, WINDOW_BYTES_MIN, Window
 from scuttled.core.protocol.receiver import SUPPLY_IDLE_S
 from scuttled.errors import RemoteProtocolError
 
@@ -48,6 +48,14 @@ def test_a_line_that_is_only_distant_is_not_narrow():
         assert window.is_slow
         assert not window.is_narrow
     assert window.is_open
+
+
+def test_a_link_begins_with_a_small_window_if_the_last_one_did_not_deliver_its_first():
+    window = Window(FIRST_WINDOW_BYTES)
+    window.follow(Window(FIRST_WINDOW_BYTES))
+    assert (window.bytes, window.is_narrow) == (WINDOW_BYTES_MIN, True)
+    window.measure(WINDOW_BYTES_MIN, 0.001)
+    assert (window.is_open, window.is_narrow) == (True, False)
 
 
 def test_a_narrow_line_holds_little_so_a_flag_passes_a_backlog():
