@@ -35,7 +35,7 @@ shows. It then covers the whole fold, so a member that lacked a part of it would
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from math import inf
@@ -48,6 +48,7 @@ from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Times
 from scuttled.core.protocol.sender import Sending
 from scuttled.core.protocol.session import Session, State
+from scuttled.core.protocol.transfers import TransferTable
 from scuttled.core.replica.change import Slot
 from scuttled.core.replica.folds import FOLD_SOURCES_MAX, FOLDED_MAX
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
@@ -124,10 +125,9 @@ class Cleanup:
         queries: Queries,
         members: Membership,
         notices: Notices,
-        is_needed: Callable[[str], bool],
+        transfers: TransferTable,
     ) -> None:
-        """`is_needed` tells whether a snapshot of a model can only resume with its tombstones."""
-        self._is_needed = is_needed
+        self._transfers = transfers
         self._queries = queries
         self._notices = notices
         self._members = members
@@ -242,7 +242,7 @@ class Cleanup:
         on disk, or None if there are no others. The function is valid only at this moment.
         """
         progress = self._progress[model.name]
-        if self._is_needed(model.name) and not progress.is_urgent:
+        if self._transfers.needed_from(model.name) < inf and not progress.is_urgent:
             return None
         clocks = [] if agreed is None else [Clock(agreed, model.folds)]
         for link in links:
@@ -351,6 +351,7 @@ class Cleanup:
             is_due = lambda source, time: (source, time) in due  # noqa: E731
         sending = (s for s in progress.rejoining.values() if s.state is State.SENDING_SNAPSHOT)
         sent_to = min((session.acked for session in sending), default=inf)
+        sent_to = min(sent_to, self._transfers.needed_from(model.name, is_urgent=True))
         return model.collect(is_due, cutoff_ms, alone=alone, sent_to=sent_to) > 0
 
     def _is_old(self, tombstone: Slot, progress: Progress, now: Instant) -> bool:

@@ -381,8 +381,8 @@ class Sender:
 
         Used on lazy links, where the peer gets most updates from elsewhere.
         """
-        # If the peer was told of a backlog, `next_delta` has to tell it that there is none left.
-        if self.mode is Sending.DELTAS and not self.left:
+        # Only a frame can end a backlog that was announced, or have pieces acknowledged.
+        if self.mode is Sending.DELTAS and not (self.left or self._pieces_sent):
             stop = self.model.log.visible
             self._take({}, stop, 0)
             clock = self.model.clock

@@ -17,8 +17,8 @@ An update that is larger than the window goes in pieces, so it need not fit into
 
 A snapshot has one more condition. The receiver has gathered values that may be deleted before it
 returns, so it needs the tombstones that were written since. The sender does not collect for HOLD_S
-after the link has ended, unless space is short. If it has collected one that was not sent, and that
-had replaced a value, the transfer starts again.
+after the link has ended, or LEAD_S if space is short. If it has collected one that was not sent,
+and that had replaced a value, the transfer starts again.
 
 The parts of a snapshot are not passed on, so neighbours that all need it never see duplicates.
 Instead, a receiver names its *site* in a WAIT: itself, and its peers on fast links. Of receivers
@@ -59,7 +59,7 @@ class Outgoing:
         self._log = ref(model.log)
         self._joins = model.joins
         # Tombstones below this position had replaced their values before the first frame was sent.
-        self._began_at = model.log.end
+        self.began_at = model.log.end
 
     def continues(self, resume: Resume, model: Scuttlebutt, *, is_snapshot: bool) -> bool:
         """Return whether sending may go on from where the peer asks."""
@@ -67,7 +67,7 @@ class Outgoing:
         if not (is_same and self._log() is model.log and resume.cursor <= self.sent_to):
             return False
         # A join removes values without a tombstone.
-        has_tombstones = model.log.forgotten_deletion < max(resume.cursor, self._began_at)
+        has_tombstones = model.log.forgotten_deletion < max(resume.cursor, self.began_at)
         return not is_snapshot or (has_tombstones and self._joins == model.joins)
 
 
@@ -169,14 +169,14 @@ class TransferTable:
         supplied_s, node_id = max(supplied, default=(inf, None))
         return node_id if supplied_s < before_s else None
 
-    def needs_tombstones(self, name: str) -> bool:
-        """Return whether collecting in a model may make a snapshot start again."""
-        return any(
-            (transfer := transfers.outgoing.get(name)) is not None
-            and transfer.is_snapshot
-            and self._now_s < transfers.linked_s + HOLD_S
-            for transfers in self._peers.values()
-        )
+    def needed_from(self, name: str, *, is_urgent: bool = False) -> float:
+        """Return the position from which collecting tombstones may make a snapshot start again.
+
+        If space is short, which `is_urgent` says, only a brief outage is waited for.
+        """
+        since_s = self._now_s - (LEAD_S if is_urgent else HOLD_S)
+        recent = (t.outgoing.get(name) for t in self._peers.values() if since_s < t.linked_s)
+        return min((each.began_at for each in recent if each and each.is_snapshot), default=inf)
 
     def maintain(
         self, linked: Collection[NodeId], models: Mapping[str, Scuttlebutt], now_s: float

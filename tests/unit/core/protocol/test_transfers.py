@@ -9,7 +9,7 @@ from support.scenes import NOW, WALL, a_node, at, default, delete, linked, sourc
 
 from scuttled.core.protocol import transfers
 from scuttled.core.protocol.codec import encode
-from scuttled.core.protocol.messages import RESUMES, Delta, Piece, Resume
+from scuttled.core.protocol.messages import RESUMES, Delta, Have, Piece, Resume
 from scuttled.core.protocol.transfers import HOLD_S, LEAD_S, Outgoing
 from scuttled.errors import RemoteProtocolError
 
@@ -176,6 +176,29 @@ def test_clocks_that_differ_during_a_transfer_do_not_start_it_again():
     receiving.exchange.restart_all()
     assert site.run(20, until=site.is_agreed)
     assert site.down < 1.2 * 300_000
+
+
+def test_pieces_of_a_value_that_the_peer_gets_elsewhere_are_acknowledged():
+    site = Site()
+    site.dial()
+    site.run(1)
+    write_noise(site.servers[0], ["large"], 60_000)
+    site.run(0.1)
+    exchange = site.lines[0].links[1].exchange
+    session = exchange.sessions["default"]
+    assert not session.sender.left
+    exchange.eager = False
+    exchange.receive_have(Have("default", 0, session.model.clock.copy_times(), 0), site.now)
+    assert site.run(5, until=lambda: session.lag == 0)
+
+
+def test_a_snapshot_outlasts_a_brief_outage_even_if_space_is_short():
+    site = half_done(is_snapshot=True)
+    table = site.servers[0].transfers
+    site.run(LEAD_S - 5)
+    assert table.needed_from("default", is_urgent=True) < inf
+    site.run(10)
+    assert table.needed_from("default", is_urgent=True) == inf > table.needed_from("default")
 
 
 def test_a_piece_that_does_not_follow_the_last_one_ends_the_link():
