@@ -465,6 +465,9 @@ class Operator(RemoteFleet):
                 is_changed = before.keys.get(write.key) != after.keys.get(write.key) == write.value
                 if is_changed or not write.key:
                     self.ledger.told(write)
+                elif write.ttl_s < inf and write.key in before.keys.keys() - after.keys.keys():
+                    # Its TTL has ended since the export, so the import deletes the key.
+                    self.ledger.asked(Write(target.name, "del", write.key))
             await self._work(self.members, 6)
 
     def _imports(self, target: DaemonMember, exported: View) -> list[Write]:

@@ -96,6 +96,14 @@ KEPT = {
     "a new link sent duplicates until it had filled a distant line": (49, "edge deleting ttl"),
     "the server that had sent most was dialled last": (27, "transfer deleting ttl"),
     "a stalled link was taken for idle, and began again": (59, "edge deleting ttl"),
+    "an import deleted a key whose TTL had ended since the export": (
+        744,
+        "resume backup ttl unchecked",
+    ),
+    "a snapshot was half there, and the machine ready": (
+        478,
+        "apart restarts edge deleting ttl folds unchecked watching unattended",
+    ),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,
