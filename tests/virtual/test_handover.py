@@ -125,12 +125,16 @@ def test_a_stopped_member_does_not_count_while_one_that_is_cut_off_lacks_the_wri
     assert f"1 write {ONLY_HERE}" in leave(c)
 
 
-def test_the_last_of_three_to_stop_does_not_warn(fleet):
+@pytest.mark.parametrize("lacks", [False, True])
+def test_the_last_of_three_to_stop_warns_only_if_a_stopped_one_lacks_writes(fleet, lacks):
     a, b, c = fleet.mesh("a", "b", "c")
+    b.cli("set", "k", "v", "--wait", "all")
+    fleet.time.sleep(1)
     a.stop()
-    b.cli("set", "k", "v")
+    if lacks:
+        b.cli("set", "k", "w")
     assert "warning" not in leave(b)
-    assert "warning" not in leave(c)
+    assert (f"1 write {ONLY_HERE}" in leave(c)) == lacks
 
 
 def test_counting_what_is_left_does_not_decode_each_write(fleet, monkeypatch):

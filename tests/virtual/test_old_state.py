@@ -121,13 +121,13 @@ def refused(fleet):
     return a, b
 
 
-@pytest.mark.parametrize("has_stopped", [False, True])
-def test_nothing_is_decided_after_a_peer_has_refused_the_node(fleet, has_stopped):
+def test_nothing_is_decided_while_a_peer_refuses_the_node(fleet):
     a, b = refused(fleet)
-    if has_stopped:
-        a.stop()
-        fleet.time.sleep(60)
     b.fails(75, "set", "k", "v", "--if-absent")
+    a.stop()
+    fleet.time.sleep(60)
+    assert "has not caught up" in b.run("set", "k", "v", "--if-absent")[2]
+    assert b.text("get", "k").strip() == "v"
 
 
 def test_a_refused_node_decides_again_once_it_has_parted(fleet):

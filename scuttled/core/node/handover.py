@@ -5,7 +5,7 @@ acknowledged it on a link of this run, or it was shared when an earlier run stop
 programs, npm peers and former members count like this node's own. As for `--wait`, only members
 with a disk count, unless no node has one. A member that is off may be retired, too. So it does not
 count if this node has had a link to one that runs. The same holds for a member that was stopped,
-compared with one that is only down.
+compared with one that is only down. If all were stopped, the one that is furthest behind counts.
 
 The daemon waits for the linked daemons that are most likely to keep the writes: those with a disk,
 and of these the ones that do not stop, too. One without a disk is better than none, as it relays.
@@ -114,7 +114,11 @@ class Handover:
         # Of the others, this node can't tell whether they lack anything.
         met = [m for m in keepers if m.acked is not None or m.node_id in self._node.links]
         limit = min((self._absence(member.node_id) for member in met), default=2)
-        return {member.node_id for member in keepers if self._absence(member.node_id) <= limit}
+        holders = {member.node_id for member in keepers if self._absence(member.node_id) <= limit}
+        if limit == 2:  # any one of them may be the only one that returns
+            met.sort(key=lambda member: sum((member.acked or {}).values()))
+            holders -= {member.node_id for member in met[1:]}
+        return holders
 
     def _best_links(self) -> list[Link]:
         """Return the links to the daemons that are most likely to keep what they get."""

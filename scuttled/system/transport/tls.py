@@ -40,6 +40,10 @@ from scuttled.system.transport.pki import Pki
 PKI_SERVER_NAME = "pki.scuttled"
 
 
+class CertificateRejected(RemoteProtocolError):
+    """A handshake has failed because one end does not accept the other's certificate."""
+
+
 class Contexts:
     """The contexts for one key and one PKI.
 
@@ -385,19 +389,19 @@ class Credentials:
     def _handshake_error(self, error: ssl.SSLError) -> RemoteProtocolError:
         """Return an error that describes why a handshake failed, and what to do."""
         if message := self.certificate_refused(error):
-            return RemoteProtocolError(message, hint=CERTIFICATE_HINT)
+            return CertificateRejected(message, hint=CERTIFICATE_HINT)
         if not isinstance(error, ssl.SSLCertVerificationError):
             return RemoteProtocolError(f"TLS handshake failed: {openssl_reason(error)}")
         message = "the peer's certificate is invalid"
         if error.verify_code not in UNKNOWN_ISSUER_CODES:
-            return RemoteProtocolError(f"{message}: {verify_fault(error)}", hint=CERTIFICATE_HINT)
+            return CertificateRejected(f"{message}: {verify_fault(error)}", hint=CERTIFICATE_HINT)
         if self.pki is None:
-            return RemoteProtocolError(
+            return CertificateRejected(
                 f"{message}: it was issued by a CA, but tls.ca is not set here",
                 hint="set tls.ca to the certificate of that CA",
             )
         names = self.pki.describe_ca(datetime.now(UTC))
-        return RemoteProtocolError(
+        return CertificateRejected(
             f"{message}: it was not issued by a CA in tls.ca ({names})",
             hint="issue one for the peer with that CA, or add the peer's CA to tls.ca",
         )
