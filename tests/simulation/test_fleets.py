@@ -104,6 +104,14 @@ KEPT = {
         478,
         "apart restarts edge deleting ttl folds unchecked watching unattended",
     ),
+    "one server sent a whole state, and another one the same as deltas": (
+        981,
+        "apart outage edge deleting unchecked watching unattended",
+    ),
+    "a model could not be created during a long catch-up": (
+        927,
+        "retire restarts edge deleting ttl folds",
+    ),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,

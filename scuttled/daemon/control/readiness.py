@@ -254,7 +254,9 @@ class HeldRequests:
         if not held.insists and (is_late or catch_up.waited_s >= BEHIND_S):
             # A new model destroys nothing, and a program may need it for its other writes.
             is_harmless = held.request.fields.get("op") == "model_create"
-            if catch_up.is_blank and (is_harmless or not catch_up.lacks_cluster(now)):
+            if is_harmless and (is_late or catch_up.is_blank):
+                return Verdict.WRITE
+            if catch_up.is_blank and not catch_up.lacks_cluster(now):
                 return Verdict.WRITE
             # Without a link, the write would be made after BEHIND_S, which this client can't await.
             if not (held.can_wait or catch_up.is_blank or catch_up.is_in_progress):
