@@ -112,6 +112,10 @@ KEPT = {
         927,
         "retire restarts edge deleting ttl folds",
     ),
+    "three crashes in a second dated a write two seconds ahead": (
+        388,
+        "program restarts rollout unchecked watching",
+    ),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,

@@ -37,6 +37,7 @@ from scuttled.errors import StorageError, Unavailable
 from scuttled.util.subscribers import Subscribers
 
 HLC_AHEAD_TICKS = 1000 * TICKS_PER_MS  # how far ahead of its use the hlc is saved
+HLC_AHEAD_MIN_TICKS = 100 * TICKS_PER_MS  # the same while it leads the wall clock by that much
 
 NotifyLinks = Callable[[Scuttlebutt], None]
 
@@ -243,7 +244,11 @@ class Durability:
 
     def _hlc_to_save(self) -> int:
         last = self.author.hlc.last
-        return last + HLC_AHEAD_TICKS if last > self._hlc_saved else 0
+        if last <= self._hlc_saved:
+            return 0
+        # A start after a crash begins at the saved time. The leads of several must not add up.
+        lead = max(last - self.author.now_ms() * TICKS_PER_MS, 0)
+        return last + (HLC_AHEAD_TICKS if lead < HLC_AHEAD_MIN_TICKS else HLC_AHEAD_MIN_TICKS)
 
     def is_saved(self) -> bool:
         """Return whether all accepted updates are on disk. A node without a disk needs none."""
