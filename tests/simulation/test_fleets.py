@@ -116,6 +116,10 @@ KEPT = {
         388,
         "program restarts rollout unchecked watching",
     ),
+    "a lease that came after its end was collected before watchers saw it expire": (
+        1304,
+        "newcomer memory database deleting ttl folds unchecked watching",
+    ),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,

@@ -77,6 +77,8 @@ class Progress:
     is_urgent: bool = False
     # While `is_urgent`, the sessions with peers that have yet to get our whole state.
     rejoining: dict[NodeId, Session] = field(default_factory=dict)
+    # How far watchers could read the log at the previous `maintain`. They have had a turn since.
+    read_to: int = 0
     # The cut and the roster with which the tombstones were examined. There may be a million, and
     # none can be collected for days while a member is away. So this is repeated only when one of
     # the two has changed, or at `examine_s`.
@@ -177,6 +179,7 @@ class Cleanup:
             changed = self._fold(model, progress, now)
             if isinstance(model, Slots) and not model.is_system:
                 changed |= self._maintain_model(model, progress, links, now, alone=alone)
+            progress.read_to = model.log.visible
             if changed:
                 yield model
 
@@ -352,7 +355,8 @@ class Cleanup:
         sending = (s for s in progress.rejoining.values() if s.state is State.SENDING_SNAPSHOT)
         sent_to = min((session.acked for session in sending), default=inf)
         sent_to = min(sent_to, self._transfers.needed_from(model.name, is_urgent=True))
-        return model.collect(is_due, cutoff_ms, alone=alone, sent_to=sent_to) > 0
+        read_to = inf if progress.is_urgent else progress.read_to
+        return model.collect(is_due, cutoff_ms, alone=alone, sent_to=sent_to, read_to=read_to) > 0
 
     def _is_old(self, tombstone: Slot, progress: Progress, now: Instant) -> bool:
         """Return whether a tombstone is old enough for `_collect`."""

@@ -42,7 +42,7 @@ from scuttled.core.node.node import DEFAULT_MODEL
 from scuttled.core.protocol import codec
 from scuttled.core.protocol.messages import ClockMessage
 from scuttled.core.protocol.session import Session
-from scuttled.core.replica.change import DELETED
+from scuttled.core.replica.change import DELETED, TEXT
 from scuttled.core.replica.update import Instant
 
 LATE_S = 100.0  # what was deleted at the start may be forgotten then
@@ -92,6 +92,20 @@ def test_all_members_forget_a_deletion_that_all_have_and_raise_the_floor():
         assert default(node).lookup(b"gone") is None
         assert state(default(node)) == state(default(one))
     assert all(line.up for line in network.lines.values())
+
+
+@pytest.mark.parametrize("stored", [False, True])
+def test_a_key_that_expires_late_stays_until_watchers_could_read_that(stored):
+    """Its end is long ago, as if the machine had slept or the key had just arrived."""
+    node = a_node(1, stored=stored)
+    default(node).put("lease", TEXT, b"v", WALL, ttl_ms=1000)
+    if stored:
+        save(node)
+    node.expire(at(LATE_S).wall_ms)
+    if stored:
+        assert [tombstones_at(node, LATE_S), tombstones_at(node, LATE_S)] == [1, 1]
+        save(node)
+    assert [tombstones_at(node, LATE_S), tombstones_at(node, LATE_S)] == [1, 0]
 
 
 def test_deletions_that_have_to_stay_are_rarely_examined():
