@@ -446,7 +446,8 @@ class Ledger:
             errors.append(0.0)
         return first_s + min(errors), last_s + max(errors)
 
-    def _may_have_expired(self, write: Write) -> bool:
+    def may_have_expired(self, write: Write) -> bool:
+        """Return True if the earliest time at which the TTL of a write ends has come."""
         shared = [  # exception "shared clock"
             min(clock.until_s, self._now()) + clock.error_s
             for clock in self._clocks
@@ -455,7 +456,7 @@ class Ledger:
         return self._ends_s(write)[0] <= max([self._now(), *shared])
 
     def _may_have_ended_early(self, write: Write) -> bool:
-        return self._ends_s(write)[0] > self._now() and self._may_have_expired(write)
+        return self._ends_s(write)[0] > self._now() and self.may_have_expired(write)
 
     def _may_outlive(self, write: Write, removal: Write) -> bool:
         """Return True if the exception "apart" lets `write` outlive a later deletion or TTL."""
@@ -530,7 +531,7 @@ class Ledger:
         removals = [
             write
             for write in writes
-            if write not in self._private and (write.verb != "set" or self._may_have_expired(write))
+            if write not in self._private and (write.verb != "set" or self.may_have_expired(write))
         ]
         history = f"; writes of {key}: {', '.join(map(str, writes))}"
         may_differ = False
@@ -615,7 +616,7 @@ class Ledger:
             write.value
             for write in emitted
             if write in safe
-            and not self._may_have_expired(write)
+            and not self.may_have_expired(write)
             and all(self._is_later(write, clear) for clear in clears)
         }
         kept = {

@@ -460,12 +460,13 @@ class Operator(RemoteFleet):
             writes = [*writes[2:], *self._imports(target, exported)]
             await self.site.command(target.name, "import", "--mode", "replace", "--yes", str(file))
             after = await target.read()
+            removed = before.keys.keys() - after.keys.keys()
             for write in writes:
                 # A key that is the same in the export may be left alone.
                 is_changed = before.keys.get(write.key) != after.keys.get(write.key) == write.value
                 if is_changed or not write.key:
                     self.ledger.told(write)
-                elif write.ttl_s < inf and write.key in before.keys.keys() - after.keys.keys():
+                elif write.key in removed and self.ledger.may_have_expired(write):
                     # Its TTL has ended since the export, so the import deletes the key.
                     self.ledger.asked(Write(target.name, "del", write.key))
             await self._work(self.members, 6)
