@@ -165,6 +165,8 @@ class Peering:
         if save:
             yield (saving := self._save(addresses))
             saving.result()
+        for target in filter(None, map(self.dialer.targets.find, known)):
+            target.dial_now()
         return {"added": self._dial(addresses, JOINED), "known": known}
 
     # --- joining by an invitation ---
@@ -517,10 +519,13 @@ class Peering:
         if target is None:
             return True
         if not target.peers:
-            return target.unresolved.state != PeerState.CONNECTING
-        shown = self.dialer.targets.displayed_peers(target)
+            return target.unresolved.state != PeerState.CONNECTING and not target.unresolved.is_due
         undecided = (PeerState.CONNECTING, PeerState.DOWN, PeerState.NEVER)
-        return all(self._peer_state(peer) not in undecided for peer in shown)
+        return all(
+            self._peer_state(peer) == PeerState.UP
+            or not (peer.state in undecided or peer.is_due or peer.is_busy)
+            for peer in self.dialer.targets.displayed_peers(target)
+        )
 
     def _peer_state(self, peer: Peer) -> PeerState:
         return PeerState.UP if self.dialer.targets.is_linked(peer) else peer.state

@@ -4,9 +4,11 @@ import shutil
 import stat
 
 import pytest
+import trio
 from support.waiting import until
 
 from scuttled.core.trust.invitations import read_line
+from scuttled.daemon.gossip.dialer import Dialer
 
 
 @pytest.fixture
@@ -225,6 +227,44 @@ def test_a_saved_join_that_can_not_be_read_is_a_problem(fleet, a, text, words):
     a.start()
     b.cli("join", line)
     assert problem(b) == ""
+
+
+# --- results from before a join ---
+
+
+def test_a_join_of_a_known_address_does_not_report_an_earlier_refusal(fleet, a):
+    b, c = fleet.daemon("b", peers=["a"]), fleet.daemon("c")
+    c.join(invite(a))
+    fleet.time.sleep(60)
+    b.join(invite(c))
+    fleet.time.sleep(0.3)
+    assert b.peers()[a.address]["state"] == "refused"
+    b.cli("join", a.address)
+
+
+def test_a_join_of_a_known_name_does_not_report_an_earlier_look_up(fleet):
+    a, b = fleet.daemon("a"), fleet.daemon("b")
+    host, _, port = a.address.rpartition(":")
+    fleet.names["a.test"] = []
+    assert "not known" in b.fails(1, "join", f"a.test:{port}")
+    fleet.names["a.test"] = [host]
+    b.cli("join", f"a.test:{port}")
+
+
+@pytest.mark.parametrize("refused", ["key", "invitation"])
+def test_a_refusal_that_is_just_ending_does_not_fail_an_invitation(fleet, a, monkeypatch, refused):
+    async def close_slowly(*args, **options):
+        link = await dial_once(*args, **options)
+        await trio.sleep(1)
+        return link
+
+    dial_once = Dialer._dial_once
+    monkeypatch.setattr(Dialer, "_dial_once", close_slowly)
+    b, withdrawn, line = fleet.daemon("b"), invite(a), invite(a)
+    a.cli("invite", "--withdraw", withdrawn)
+    b.ask("join", **{"addresses": [a.address]} if refused == "key" else {"invitation": withdrawn})
+    fleet.time.sleep(0.5)
+    b.cli("join", line)
 
 
 # --- withdrawing ---

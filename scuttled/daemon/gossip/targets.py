@@ -86,6 +86,9 @@ class Peer:
     chosen: NodeId | None = None
     # Whether this node needs the link although the peer has enough. Sent with the next dial.
     is_needed: bool = False
+    # True from a `join` until the next dial begins, or for `unresolved` until a look-up fails.
+    # Results from before that do not answer the `join`.
+    is_due: bool = False
     # The attempt to connect that is under way, if there is one.
     connecting: trio.CancelScope | None = None
     # The link that the dial has opened, until it ends.
@@ -185,6 +188,12 @@ class Target:
             peer.retry("an invitation is available now")
             if peer.link is not None and peer.link.up and not peer.link.channel.encrypted:
                 peer.link.close(Code.AFRESH, "reconnecting with encryption")
+        self.dial_now()
+
+    def dial_now(self) -> None:
+        """Look the target up and dial its peers without a pause, since a `join` waits for that."""
+        for peer in (self.unresolved, *self.peers.values()):
+            peer.is_due = True
             peer.wakeup.wake()
         self.look_up_wakeup.wake()
 
