@@ -174,6 +174,7 @@ class Chain(NamedTuple):
     """
 
     admissions: Annotated[tuple[Admission, ...], CHAIN_PART_MAX]
+    is_new: bool = False  # only if it is empty: the sender has no users' data and no cluster
 
 
 class ClockMessage(NamedTuple):
