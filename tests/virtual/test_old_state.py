@@ -116,9 +116,32 @@ def test_nothing_is_decided_on_the_guest_of_a_node_whose_invitation_is_pending(f
 def refused(fleet):
     """Return a new node whose configured peer runs, and does not know its key."""
     fleet.addresses |= {"a": "10.77.0.1:7960", "b": "10.77.0.2:7961"}
-    a, b = fleet.daemon("a"), fleet.daemon("b", peers=["a"])
+    a = fleet.daemon("a")
+    a.cli("set", "k", "theirs")
+    b = fleet.daemon("b", peers=["a"])
     fleet.time.sleep(60)
     return a, b
+
+
+def test_of_new_nodes_that_refuse_each_other_the_first_to_write_goes_on(fleet):
+    fleet.addresses |= {"a": "10.77.0.1:7960", "b": "10.77.0.2:7961"}
+    a, b = fleet.daemon("a", peers=["b"]), fleet.daemon("b", peers=["a"])
+    assert "has not caught up" in a.cli("set", "k", "v", "--if-absent").stderr.decode()
+    fleet.time.sleep(60)
+    b.fails(75, "set", "k", "other", "--if-absent")
+    a.cli("set", "second", "v", "--if-absent")
+
+
+@pytest.mark.parametrize("cluster", ["linked", "invited"])
+def test_an_empty_peer_that_knows_of_a_cluster_keeps_a_node_from_deciding(fleet, cluster):
+    fleet.addresses |= {name: f"10.77.0.{n}:796{n}" for n, name in enumerate("abc", 1)}
+    a = fleet.daemon("a")
+    line = a.text("invite").strip()
+    if cluster == "invited":
+        a.stop()
+    fleet.daemon("b", args=["--join", line])
+    fleet.time.sleep(5)
+    fleet.daemon("c", peers=["b"]).fails(75, "set", "k", "v", "--if-absent")
 
 
 def test_nothing_is_decided_while_a_peer_refuses_the_node(fleet):

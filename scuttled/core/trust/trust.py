@@ -378,6 +378,11 @@ class Trust(Gate):
         """Accept a key that an operator has named, even before this node has admitted it."""
         self._pinned.add(key)
 
+    @property
+    def has_used_invitation(self) -> bool:
+        """Whether this node has begun to join a cluster in this run."""
+        return bool(self._pinned)
+
     def check_channel(self, channel: Channel, name: str) -> None:
         self._check_keys(channel, name)
         key = channel.key

@@ -68,6 +68,7 @@ class Peer:
     # The link of the last dial was refused with this code, at this wall-clock time.
     refusal: int | None = None
     refused_ms: int = 0
+    is_new: bool = False  # at that refusal, the peer had no data of users and no cluster
     # The reason that was logged last. Reasons that differ only in numbers count as the same.
     failures: ReportOnce[str] = field(
         default_factory=lambda: ReportOnce(partial(re.sub, "[0-9.]+", ""), limit=1)
@@ -120,7 +121,7 @@ class Peer:
         """Change the state. `reason` says why there is no link, and `hint` what helps."""
         is_never = state == PeerState.DOWN and self.seen_ms is None
         self.state = PeerState.NEVER if is_never else state
-        self.reason, self.hint, self.refusal = reason, hint, None
+        self.reason, self.hint, self.refusal, self.is_new = reason, hint, None, False
         if not reason:
             self.failures.keep([])
 
