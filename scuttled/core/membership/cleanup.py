@@ -352,6 +352,7 @@ class Cleanup:
             old = (t for t in model.oldest_tombstones() if self._is_old(t, progress, now))
             due = {(t.source, t.timestamp) for t in old if is_stable(t.source, t.timestamp)}
             is_due = lambda source, time: (source, time) in due  # noqa: E731
+        # A peer that can't resume has only a session, and one without a link only a transfer.
         sending = (s for s in progress.rejoining.values() if s.state is State.SENDING_SNAPSHOT)
         sent_to = min((session.acked for session in sending), default=inf)
         sent_to = min(sent_to, self._transfers.needed_from(model.name, is_urgent=True))
