@@ -157,7 +157,7 @@ class _Peer:
             session is not None
             and session.open
             and session.receiver.complete
-            and not (session.receiver.refused or session.schedule.clock_due)
+            and not (session.receiver.refused or session.schedule.clock_due or session.has_backlog)
             and session.acked >= self.marks.get(name, 0)
         )
 

@@ -11,13 +11,16 @@ from scuttled.core.replica.update import Source
 
 # --- how much the line carries ---
 
-# Bytes in flight, before compression: at most, at least, and on a new link.
+# Bytes in flight, before compression: at most, at least, on a new link, and on one that continues
+# a transfer.
 WINDOW_BYTES = 512 << 10
 WINDOW_BYTES_MIN = 4 << 10
-FIRST_WINDOW_BYTES = 16 << 10
+FIRST_WINDOW_BYTES = 8 << 10
+FOLLOWING_WINDOW_BYTES = 16 << 10
 WINDOW_FRAMES = 4  # a frame takes this share of the window
 QUEUE_S = 0.75  # for which data may wait in the buffers of the line
 SLOW_BYTES_PER_S = 1_000_000  # zlib is about fifty times as fast
+DISTANT_S = 0.016  # a link with a longer round trip counts as slow until it has carried a window
 
 
 class Window:
@@ -52,7 +55,9 @@ class Window:
 
         If it did not even deliver its first window, the line is narrow until it shows otherwise.
         """
-        self.bytes = min(self.bytes, last.bytes if last.was_filled else WINDOW_BYTES_MIN)
+        self.bytes = min(
+            last.bytes, FOLLOWING_WINDOW_BYTES if last.was_filled else WINDOW_BYTES_MIN
+        )
         self.is_slow = self.is_narrow = last.is_narrow or not last.was_filled
 
     def measure(self, unread_bytes: int, rtt_s: float) -> None:
@@ -60,15 +65,17 @@ class Window:
         rtt_s = max(rtt_s, 1e-6)
         self.base_rtt_s = min(self.base_rtt_s or inf, rtt_s)
         if 2 * unread_bytes >= self.bytes:
-            self.was_filled = True
             bytes_per_s = unread_bytes / rtt_s
             wanted = int(bytes_per_s * (self.base_rtt_s + QUEUE_S))
-            # One late answer may be due to a lost packet, or to a peer that was stopped.
-            self.bytes = min(max(wanted, self.bytes // 2, WINDOW_BYTES_MIN), WINDOW_BYTES)
+            # One late answer may be due to a lost packet, or to a peer that was stopped. But
+            # the first window is no measurement that is worth keeping.
+            least = self.bytes // 2 if self.was_filled or self.is_narrow else 0
+            self.bytes = min(max(wanted, least, WINDOW_BYTES_MIN), WINDOW_BYTES)
+            self.was_filled = True
             self.is_slow = bytes_per_s < SLOW_BYTES_PER_S
             self.is_narrow = self.is_slow and rtt_s - self.base_rtt_s > QUEUE_S / 3
         elif not self.was_filled:
-            self.is_slow = self.bytes / self.base_rtt_s < SLOW_BYTES_PER_S
+            self.is_slow = self.base_rtt_s > DISTANT_S
             self.is_narrow &= self.is_slow
 
 

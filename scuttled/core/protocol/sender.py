@@ -50,7 +50,9 @@ from scuttled.core.protocol.messages import (
 from scuttled.core.protocol.progress import Flight, Window
 from scuttled.core.protocol.transfers import Outgoing
 from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES, Entry
+from scuttled.core.replica.rejoin import shortened
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
+from scuttled.core.replica.slots import Slots
 from scuttled.core.replica.sources import SOURCES_MAX, check_sources
 from scuttled.core.replica.update import (
     STAMP_BYTES,
@@ -358,6 +360,7 @@ class Sender:
             last = self._transfers.get(self.model.name)
             number = max(now.wall_ms, last.number + 1 if last else 1)
             self._transfer = Outgoing(number, self.model, is_snapshot=self.mode is Sending.SNAPSHOT)
+            self._transfer.is_repair = self.is_repair
             self._transfers[self.model.name] = self._transfer
         transfer = self._transfer
         transfer.sent_to = max(transfer.sent_to, self.cursor)
@@ -375,6 +378,18 @@ class Sender:
         window = self.flight.window
         was_narrow = self._transfer is not None and self._transfer.is_narrow
         return window.is_narrow or (was_narrow and (window.is_slow or not window.base_rtt_s))
+
+    @property
+    def _sends_stubs(self) -> bool:
+        """True if updates that the peer's clock covers are sent as stubs (see replica/rejoin)."""
+        if self.mode is not Sending.SNAPSHOT or self._transfers is None:
+            return False
+        is_repair = self.is_repair or (self._transfer is not None and self._transfer.is_repair)
+        return not is_repair and isinstance(self.model, Slots)
+
+    def _in_snapshot(self, record: bytes, source: Source) -> bytes:
+        """Return a record as the peer needs it, provided that it gets stubs."""
+        return shortened(record) if self.confirmed.covers(source, timestamp_of(record)) else record
 
     def skip_known(self) -> None:
         """Move the cursor past entries that the peer reports to have. Nothing is sent.
@@ -401,7 +416,7 @@ class Sender:
         """
         log = self.model.log
         skips = self._skips
-        theirs, sent = self.theirs, self._sent
+        theirs, sent, has_stubs = self.theirs, self._sent, self._sends_stubs
         may_wait = self._elsewhere is not None and self.mode is Sending.DELTAS and self._is_narrow
         elsewhere = self._elsewhere if may_wait else None
         self.waits, self._large = False, None
@@ -429,6 +444,8 @@ class Sender:
                 if source not in known:
                     known[source] = stamp(theirs[source])
                 if record is not None and record[:STAMP_BYTES] > known[source]:
+                    if has_stubs:
+                        record = self._in_snapshot(record, source)
                     if sent and (source, hash(record)) in sent:
                         continue
                     cost = len(record) + RECORD_OVERHEAD
@@ -499,10 +516,13 @@ class Sender:
         start = stop
         newest = []
         size = 0
+        has_stubs = self._sends_stubs
         for position, record, source in zip(
             *map(reversed, (piece.positions, piece.records, piece.sources)), strict=True
         ):
             if record is not None and position not in echoes:
+                if has_stubs:
+                    record = self._in_snapshot(record, source)
                 # Every record counts, even if the peer has it.
                 budget -= len(record) + RECORD_OVERHEAD
                 if budget < 0:

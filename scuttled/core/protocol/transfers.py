@@ -20,10 +20,10 @@ returns, so it needs the tombstones that were written since. The sender does not
 after the link has ended, or LEAD_S if space is short. If it has collected one that was not sent,
 and that had replaced a value, the transfer starts again.
 
-The parts of a snapshot are not passed on, so neighbours that all need it never see duplicates.
-Instead, a receiver names its *site* in a WAIT: itself, and its peers on fast links. Of receivers
-whose sites overlap, only the one that has come furthest gets the snapshot at full speed. The others
-then get the state from that one.
+Pieces and the parts of a snapshot are not passed on, so neighbours that all need them never see
+duplicates. Instead, a receiver names its *site* in a WAIT: itself, and its peers on fast links. Of
+receivers whose sites overlap, only the one that has come furthest gets its transfer at full speed.
+The others get the data from that one.
 
 docs/internals/protocol.md has the argument that clocks stay truthful.
 """
@@ -49,12 +49,14 @@ class Outgoing:
     def __init__(self, number: int, model: Scuttlebutt, *, is_snapshot: bool) -> None:
         self.number = number
         self.is_snapshot = is_snapshot
+        self.is_repair = False  # the peer has asked for everything, so it gets no stubs
         # The highest cursor that a frame has carried. A peer that names a higher one has received
         # it from a state that this machine was set back from.
         self.sent_to = 0
         self.carried = 0  # bytes sent since the peer last had everything
-        # What the receiver of a snapshot has named last. Empty while it has asked for a pause.
+        # What the receiver has named last. Empty while it has asked for a pause.
         self.site: frozenset[NodeId] = frozenset()
+        self.gives_way = False  # the last result of `TransferTable.is_second`
         self.is_narrow = False  # the line was, when the last frame was sent
         self._log = ref(model.log)
         self._joins = model.joins
@@ -142,18 +144,24 @@ class TransferTable:
         return max(filter(self.unfinished, self._peers), key=self.unfinished, default=None)
 
     def is_second(self, node_id: NodeId, name: str) -> bool:
-        """Return whether the snapshot for another node of that peer's site has come further."""
+        """Decide whether a transfer gives way to one for the same site that has come further.
+
+        One that gives way itself does not count, or they would overtake each other by trickles.
+        """
         transfers = self._peers.get(node_id)
         ours = transfers.outgoing.get(name) if transfers else None
         if ours is None or not ours.site:
             return False
-        return any(
+        ours.gives_way = any(
             (other := rival.outgoing.get(name)) is not None
+            and other.carried > 0
+            and not other.gives_way
             and not other.site.isdisjoint(ours.site)
             and (other.carried, other_id) > (ours.carried, node_id)
             and self._now_s < rival.linked_s + LEAD_S
             for other_id, rival in self._peers.items()
         )
+        return ours.gives_way
 
     def leader(self, name: str, before_s: float) -> NodeId | None:
         """Return the last supplier of an unfinished transfer, if it has paused since `before_s`.

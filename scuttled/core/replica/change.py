@@ -24,6 +24,7 @@ TEXT = 1
 BYTES = 2
 JSON = 3
 OWN = 4  # a slot that belongs to the model itself, such as CLEAR and OPTIONS
+STUB = 5  # stands for a record that the peer has: see `rejoin`. No model holds one
 EXPIRES = 0x80  # flags that are added to the kind: see the format above
 ORIGIN = 0x40
 SIGNED = 0x20

@@ -11,21 +11,27 @@ kept, so that a node with a damaged state does not delete its lost updates elsew
 
 One anomaly remains: a write survives a later deletion of its key, if the tombstone was collected on
 nodes that never had the write. The report names the keys to which this may apply.
+
+Most of a peer's state is usually here already. So an update that our clock covers comes as a
+*stub*: its timestamp, its slot, and a hash in place of the rest.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from itertools import groupby, islice
 from operator import itemgetter
 
-from scuttled.core.replica.change import parse, slot_of
+from scuttled.core.replica.change import KIND_AT, SLOT_AT, STUB, make_change, parse, slot_of
 from scuttled.core.replica.slots import Slots
-from scuttled.core.replica.update import Source, timestamp_of
+from scuttled.core.replica.update import STAMP_BYTES, Run, Source, timestamp_of
+from scuttled.core.replica.version_vector import Clock
 
 KEYS_MAX = 1000  # keys that a report names; the others are counted
 KEYS_BYTES_MAX = 64 << 10  # their total size, so that all reports fit into one reply of `status`
 NAMED_MAX = 10  # keys that a line of the log names
 STEP_ENTRIES = 512  # examined without a pause: about 5 ms
+HASH_BYTES = 8
 
 
 @dataclass(slots=True)
@@ -64,6 +70,43 @@ class Rejoined:
                 "received: any later deletion of these keys there is undone"
             )
         return message
+
+
+def shortened(record: bytes) -> bytes:
+    """Return the stub of a record, or the record if it is hardly longer."""
+    slot = slot_of(record)
+    if len(record) <= SLOT_AT + len(slot) + 2 * HASH_BYTES:
+        return record
+    return record[:STAMP_BYTES] + make_change(
+        slot, STUB, blake2b(record, digest_size=HASH_BYTES).digest()
+    )
+
+
+def without_stubs(model: Slots, runs: Iterable[Run], their_clock: Clock) -> list[Run] | None:
+    """Return a part of a peer's state, with our own records in place of its stubs.
+
+    A stub whose record is not here is left out if the join would not take that record. Otherwise
+    the result is None: the peer has to send its state in full.
+    """
+    reach = _reach(model)
+    whole: list[Run] = []
+    for source, records in runs:
+        kept = []
+        for record in records:
+            if len(record) < SLOT_AT or record[KIND_AT] != STUB:
+                kept.append(record)
+                continue
+            ours, our_source = model.entry(slot_of(record)) or (bytes(SLOT_AT), source)
+            if our_source == source and shortened(ours) == record:
+                kept.append(ours)
+                continue
+            time, our_time = timestamp_of(record), timestamp_of(ours)
+            is_forgotten = time <= min(reach, model.clock[source]) and time != our_time
+            is_outranked = time < our_time and not their_clock.covers(our_source, our_time)
+            if not (is_forgotten or is_outranked):
+                return None
+        whole.append((source, kept))
+    return whole
 
 
 def join(model: Slots, theirs: Slots, report: Rejoined) -> Iterator[None]:

@@ -117,6 +117,16 @@ def test_a_fast_link_does_not_wait_for_a_narrow_one():
 # --- compression ---
 
 
+def test_a_model_with_a_backlog_is_not_compared_in_the_background():
+    site = dialled()
+    write_noise(site.edge, keys(600))
+    site.run(5)
+    peers = [link.host.self_check._peer(link) for link in site.lines[0].links]
+    assert not any(peer.is_settled("default") for peer in peers)
+    site.run(30)
+    assert all(peer.is_settled("default") for peer in peers)
+
+
 def carried_of_text(site):
     for key in keys(2000):
         write(site.servers[0], key, "text " * 40)

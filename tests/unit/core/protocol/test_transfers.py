@@ -354,3 +354,48 @@ def test_all_agree_whatever_is_written_deleted_and_collected_between_drops(seed)
                 default(server).collect(default(server).clock.covers, inf)
     site.flap(up_s=60, links_max=1)
     assert contents(site.edge) == expected
+
+
+def apart(*, edge_deletes=True):
+    """Return two nodes that had the same 300 values, and have collected deletions since."""
+    site = Site()
+    filled(site.servers[0], is_snapshot=False)
+    site.flap(up_s=30, links_max=1)
+    site.run(1)
+    site.drop()
+    delete(site.servers[0], "k1")
+    collect(site.servers[0])
+    if edge_deletes:
+        delete(site.edge, "k2")
+        collect(site.edge)
+    site.up = site.down = 0
+    return site
+
+
+def test_a_snapshot_has_stubs_for_the_values_that_the_peer_has():
+    site = apart()
+    write(site.edge, "k3")
+    write(site.servers[0], "k4")
+    expected = {**contents(site.edge), "k4": contents(site.servers[0])["k4"]}
+    del expected["k1"]
+    site.flap(up_s=30, links_max=1)
+    assert contents(site.edge) == expected
+    assert site.up + site.down < 25_000
+
+
+def test_a_stub_of_a_value_that_was_lost_brings_the_state_in_full_over_several_links():
+    site = apart(edge_deletes=False)
+    default(site.edge).vacate([b"k290"])
+    assert site.flap(up_s=3, links_max=8) >= 4
+    assert "k290" in contents(site.edge)
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_large_values_of_the_edge_cross_the_line_once(count):
+    site = Site(3)
+    site.flap(up_s=1, links_max=1)
+    site.run(1)
+    write_noise(site.edge, keys(count), 600_000 // count)
+    assert site.run(60, until=site.is_agreed)
+    site.run(20)
+    assert site.up + site.down < 1.25 * 600_000
