@@ -120,6 +120,40 @@ KEPT = {
         1304,
         "newcomer memory database deleting ttl folds unchecked watching",
     ),
+    "a whole state was sent back to its sender": (
+        277,
+        "apart transfer deleting ttl folds unchecked watching",
+    ),
+    "a whole state had values that the edge held": (
+        387,
+        "newcomer apart damage edge ttl folds unattended",
+    ),
+    "a whole state had values that the centre held": (
+        769,
+        "apart transfer ttl folds unchecked unattended",
+    ),
+    "a whole state lost its lead with its last frames": (
+        1079,
+        "newcomer apart leap transfer watching unattended",
+    ),
+    "two whole states took too long on a flapping line": (
+        1382,
+        "apart program step transfer unchecked watching",
+    ),
+    "each link sent a large first window to the edge": (417, "future transfer ttl unchecked"),
+    "a first window only shrank by half": (1014, "merge edge deleting ttl"),
+    "the edge sent a large first window on each link": (
+        1050,
+        "npm replacement transfer deleting ttl watching unattended",
+    ),
+    "neighbours sent an import back to the edge": (
+        1069,
+        "apart leap transfer ttl folds unchecked unattended",
+    ),
+    "the self-check compared keys during a transfer": (
+        1731,
+        "retire snapshot restarts transfer deleting ttl folds watching",
+    ),
     # Only the exception for `restamp` allows this one.
     "a restamp undid a deletion that was made with the right time": (
         14,

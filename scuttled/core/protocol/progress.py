@@ -37,7 +37,7 @@ class Window:
         self.base_rtt_s = 0.0  # the shortest round trip so far; 0 before the first
         # True if the link carries less than SLOW_BYTES_PER_S, if only because it is distant.
         self.is_slow = False
-        # True if it is slow, and data has had to wait for the line.
+        # True if data has had to wait for the line, and the link has been slow ever since.
         self.is_narrow = False
         self.was_filled = False  # the line has delivered at least half a window at once
 
@@ -58,7 +58,8 @@ class Window:
         self.bytes = min(
             last.bytes, FOLLOWING_WINDOW_BYTES if last.was_filled else WINDOW_BYTES_MIN
         )
-        self.is_slow = self.is_narrow = last.is_narrow or not last.was_filled
+        self.is_narrow = last.is_narrow or not last.was_filled
+        self.is_slow |= self.is_narrow
 
     def measure(self, unread_bytes: int, rtt_s: float) -> None:
         """Adapt to a round trip that began with `unread_bytes` in flight."""
@@ -73,10 +74,10 @@ class Window:
             self.bytes = min(max(wanted, least, WINDOW_BYTES_MIN), WINDOW_BYTES)
             self.was_filled = True
             self.is_slow = bytes_per_s < SLOW_BYTES_PER_S
-            self.is_narrow = self.is_slow and rtt_s - self.base_rtt_s > QUEUE_S / 3
+            self.is_narrow |= rtt_s - self.base_rtt_s > QUEUE_S / 3
         elif not self.was_filled:
             self.is_slow = self.base_rtt_s > DISTANT_S
-            self.is_narrow &= self.is_slow
+        self.is_narrow &= self.is_slow
 
 
 # --- what is on the way to the peer ---

@@ -279,7 +279,7 @@ class Sender:
         had_left = self.left
         number = self._note_frame(size, stop, now, is_needed=is_snapshot or piece is not None)
         if is_snapshot:
-            if self._is_narrow:
+            if self.flight.window.is_narrow:
                 if len(self._sent) + sum(map(len, runs.values())) > SENT_MAX:
                     self._sent.clear()
                 self._sent.update((s, hash(r)) for s, run in runs.items() for r in run)
@@ -321,6 +321,7 @@ class Sender:
         if not transfer.continues(resume, self.model, is_snapshot=is_snapshot):
             return False
         self._transfer = transfer
+        transfer.carried = transfer.carried_last
         self.cursor = max(self.cursor, resume.cursor)
         self._pieces_at, self._pieces_sent = resume.cursor, resume.offset
         return True
@@ -365,19 +366,10 @@ class Sender:
         transfer = self._transfer
         transfer.sent_to = max(transfer.sent_to, self.cursor)
         transfer.carried = transfer.carried + size if has_backlog else 0
-        transfer.is_narrow = has_backlog and self._is_narrow
-        self.left = log.count_between(self.cursor, stop) if transfer.is_narrow else 0
+        transfer.carried_last = transfer.carried or transfer.carried_last
+        is_narrow = has_backlog and self.flight.window.is_narrow
+        self.left = log.count_between(self.cursor, stop) if is_narrow else 0
         return transfer.number
-
-    @property
-    def _is_narrow(self) -> bool:
-        """True if the line is narrow, or was in this transfer and is not known to be fast now.
-
-        A new link takes several round trips to fill a distant line.
-        """
-        window = self.flight.window
-        was_narrow = self._transfer is not None and self._transfer.is_narrow
-        return window.is_narrow or (was_narrow and (window.is_slow or not window.base_rtt_s))
 
     @property
     def _sends_stubs(self) -> bool:
@@ -417,7 +409,7 @@ class Sender:
         log = self.model.log
         skips = self._skips
         theirs, sent, has_stubs = self.theirs, self._sent, self._sends_stubs
-        may_wait = self._elsewhere is not None and self.mode is Sending.DELTAS and self._is_narrow
+        may_wait = self.mode is Sending.DELTAS and self.flight.window.is_narrow
         elsewhere = self._elsewhere if may_wait else None
         self.waits, self._large = False, None
         size = scanned = 0

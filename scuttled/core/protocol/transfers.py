@@ -53,11 +53,11 @@ class Outgoing:
         # The highest cursor that a frame has carried. A peer that names a higher one has received
         # it from a state that this machine was set back from.
         self.sent_to = 0
-        self.carried = 0  # bytes sent since the peer last had everything
+        # Bytes sent of the current backlog, and of the latest one, whose end may get lost.
+        self.carried = self.carried_last = 0
         # What the receiver has named last. Empty while it has asked for a pause.
         self.site: frozenset[NodeId] = frozenset()
         self.gives_way = False  # the last result of `TransferTable.is_second`
-        self.is_narrow = False  # the line was, when the last frame was sent
         self._log = ref(model.log)
         self._joins = model.joins
         # Tombstones below this position had replaced their values before the first frame was sent.
@@ -139,6 +139,12 @@ class TransferTable:
         sent = sum(transfer.carried for transfer in transfers.outgoing.values())
         return sent + sum(transfer.carried for transfer in transfers.incoming.values())
 
+    def is_awaited(self, node_id: NodeId | None) -> bool:
+        """Return whether a transfer with a peer is half done, and has not lost its lead yet."""
+        if node_id is None or not self.unfinished(node_id):
+            return False
+        return self._now_s < self._peers[node_id].linked_s + LEAD_S
+
     def furthest(self) -> NodeId | None:
         """Return the peer whose unfinished transfers have carried most, if there are any."""
         return max(filter(self.unfinished, self._peers), key=self.unfinished, default=None)
@@ -164,17 +170,17 @@ class TransferTable:
         return ours.gives_way
 
     def leader(self, name: str, before_s: float) -> NodeId | None:
-        """Return the last supplier of an unfinished transfer, if it has paused since `before_s`.
+        """Return the supplier that has come furthest, if it has paused since `before_s`.
 
         It loses its lead after LEAD_S.
         """
         supplied = [
-            (transfer.supplied_s, node_id)
+            (transfer.carried, transfer.supplied_s, node_id)
             for node_id, transfers in self._peers.items()
             if (transfer := transfers.incoming.get(name)) is not None
             if transfer.carried and self._now_s < transfer.supplied_s + LEAD_S
         ]
-        supplied_s, node_id = max(supplied, default=(inf, None))
+        _, supplied_s, node_id = max(supplied, default=(0, inf, None))
         return node_id if supplied_s < before_s else None
 
     def needed_from(self, name: str, *, is_urgent: bool = False) -> float:

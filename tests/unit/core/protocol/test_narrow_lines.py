@@ -58,6 +58,15 @@ def test_a_link_begins_with_a_small_window_if_the_last_one_did_not_deliver_its_f
     assert (window.is_open, window.is_narrow) == (True, False)
 
 
+def test_a_line_stays_narrow_while_it_is_slow_and_over_a_drop():
+    window, following = Window(FIRST_WINDOW_BYTES), Window(FIRST_WINDOW_BYTES)
+    for unread_bytes, rtt_s in ((0, 0.6), (FIRST_WINDOW_BYTES, 1.2), (FIRST_WINDOW_BYTES, 0.7)):
+        window.measure(unread_bytes, rtt_s)
+    following.measure(0, 0.6)
+    following.follow(window)
+    assert following.is_narrow
+
+
 def test_a_narrow_line_holds_little_so_a_flag_passes_a_backlog():
     site = dialled()
     write_noise(site.servers[0], keys(1000))

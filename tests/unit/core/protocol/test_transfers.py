@@ -10,6 +10,7 @@ from support.scenes import NOW, WALL, a_node, at, default, delete, linked, sourc
 from scuttled.core.protocol import transfers
 from scuttled.core.protocol.codec import encode
 from scuttled.core.protocol.messages import RESUMES, Delta, Have, Piece, Resume
+from scuttled.core.protocol.sender import Sending
 from scuttled.core.protocol.transfers import HOLD_S, LEAD_S, Outgoing
 from scuttled.errors import RemoteProtocolError
 
@@ -81,6 +82,18 @@ def test_a_snapshot_for_three_neighbours_crosses_the_line_once():
     site = uploading(Site(3))
     assert site.run(30, until=site.is_agreed)
     assert site.up < 1.25 * 600_000
+
+
+def test_a_snapshot_keeps_its_lead_if_a_drop_takes_its_last_frames():
+    site = uploading(Site(2))
+    site.run(5)
+    senders = [line.links[0].exchange.sessions["default"].sender for line in site.lines]
+    assert site.run(30, until=lambda: any(sender.mode is Sending.NOTHING for sender in senders))
+    site.drop()
+    site.up = 0
+    site.dial()
+    assert site.run(30, until=site.is_agreed)
+    assert site.up < 100_000
 
 
 def test_a_neighbour_takes_over_a_snapshot_when_the_first_link_ends():
@@ -164,6 +177,27 @@ def test_links_that_return_before_the_one_that_has_come_furthest_wait_for_it():
     site.run(10)
     assert site.down < 100_000
     assert site.run(LEAD_S + 40, until=site.is_agreed)
+
+
+def test_a_metered_node_lets_the_link_that_has_come_furthest_go_on_at_once():
+    site = Site(2, edge=a_node(9, metered=True))
+    write_noise(site.servers[0], keys(1000))
+    site.dial(0)
+    site.run(10)
+    site.drop()
+    site.dial(1)
+    site.run(3)
+    site.dial(0)
+    site.run(3)
+    assert site.lines[1].links[0].bytes_in > 20_000
+
+
+def test_a_peer_with_a_transfer_that_is_half_done_is_awaited_for_a_bounded_time():
+    site = half_done(is_snapshot=False)
+    server_id = site.servers[0].author.node_id
+    assert site.edge.transfers.is_awaited(server_id)
+    site.run(LEAD_S + 1)
+    assert not site.edge.transfers.is_awaited(server_id)
 
 
 def test_clocks_that_differ_during_a_transfer_do_not_start_it_again():
