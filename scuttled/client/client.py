@@ -22,11 +22,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from weakref import WeakSet
 
+from scuttled.api.limits import SOCKET_PATH_BYTES_MAX as SOCKET_PATH_BYTES_MAX
 from scuttled.api.limits import SYSTEM_SOCKET
 from scuttled.api.protocol import Fields as Fields
 from scuttled.api.protocol import LazyModule
 from scuttled.api.protocol import Row as Row
-from scuttled.client.connection import SOCKET_PATH_BYTES_MAX as SOCKET_PATH_BYTES_MAX
 from scuttled.client.connection import BlockingConnection, dial, unreachable
 from scuttled.errors import Refused, ScuttledError, Unavailable, UsageError
 from scuttled.util.variables import variable

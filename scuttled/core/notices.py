@@ -5,7 +5,8 @@ from functools import partial
 from typing import NamedTuple
 
 from scuttled.core.replica.scuttlebutt import Received, Scuttlebutt
-from scuttled.core.replica.update import TICKS_PER_MS, Instant, Source, source_text, timestamp_of
+from scuttled.core.replica.update import TICKS_PER_MS, Source, source_text, timestamp_of
+from scuttled.util.instant import Instant
 from scuttled.util.report_once import ReportOnce
 from scuttled.util.units import counted, format_duration
 

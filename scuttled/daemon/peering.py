@@ -19,7 +19,6 @@ from scuttled.api.status import PeerState
 from scuttled.config.settings import toml
 from scuttled.core.notices import Problem
 from scuttled.core.replica.signatures import id_of_key
-from scuttled.core.replica.update import Instant
 from scuttled.core.trust.invitations import ADDRESSES_MAX, ON_DISK, SECRET_BYTES, Invitation
 from scuttled.daemon.gossip.dialer import INVITATION_HINT, Dialer
 from scuttled.daemon.gossip.targets import (
@@ -61,6 +60,7 @@ from scuttled.util.address import (
     parse_address,
     parse_peer,
 )
+from scuttled.util.instant import Instant
 from scuttled.util.units import format_duration, format_names, natural_key
 
 logger = logging.getLogger(__name__)

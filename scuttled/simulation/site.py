@@ -28,7 +28,6 @@ import trio
 from scuttled.config.config import Loaded
 from scuttled.config.settings import Config
 from scuttled.core.node.node import Node
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.daemon import Daemon
 from scuttled.errors import ScuttledError
 from scuttled.simulation.history import Violation
@@ -40,6 +39,7 @@ from scuttled.simulation.world import EPOCH_MS, STEP_S, World
 from scuttled.system.error_text import first_error
 from scuttled.system.signals import Signals
 from scuttled.util.address import parse_address
+from scuttled.util.instant import Instant
 
 FOLD_AT = 2
 NPM_TARGETS = {MAP: MAP, EVENTS: f"events:{EVENTS}"}

@@ -1,4 +1,1 @@
-"""The operating system: clocks, threads, processes, signals, files, systemd, logs, sockets.
-
-A daemon reaches it through `environment`, which the simulator replaces.
-"""
+"""The operating system: clocks, threads, processes, signals, files and logs."""

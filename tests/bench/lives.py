@@ -17,7 +17,7 @@ from support.scenes import SKEW_MS, Line, a_node
 from scuttled.core.models.events import Listener
 from scuttled.core.protocol import codec
 from scuttled.core.protocol.session import Session
-from scuttled.core.replica.update import Instant
+from scuttled.util.instant import Instant
 
 
 def cpu_ms(work, times=1):

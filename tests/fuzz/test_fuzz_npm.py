@@ -14,11 +14,11 @@ from support.soundness import SOURCES_MAX, check_node, hear_all, no_constant, re
 from scuttled.core.membership.membership import NodeSettings
 from scuttled.core.node.node import Node
 from scuttled.core.replica.hlc import Author
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.npm import session, translation
 from scuttled.daemon.npm.bridge import Bridge
 from scuttled.daemon.npm.session import NpmConversation
 from scuttled.errors import RemoteProtocolError
+from scuttled.util.instant import Instant
 
 NOW = Instant(1000.0, 1_795_401_400_000)  # a little after what the corpus says
 TARGETS = (

@@ -20,7 +20,6 @@ from unittest import mock
 import trio
 
 from scuttled.client import client as client_module
-from scuttled.core.replica.update import Instant
 from scuttled.daemon import daemon as daemon_module
 from scuttled.errors import ScuttledError
 from scuttled.simulation.machine import Disk, VirtualEnvironment
@@ -30,6 +29,7 @@ from scuttled.system import logs
 from scuttled.system.error_text import first_error
 from scuttled.system.signals import Signals
 from scuttled.util.address import Address, parse_address
+from scuttled.util.instant import Instant
 from support.fleet import Daemon, Fleet
 from support.virtual_commands import VirtualCommand, VirtualPoll, VirtualSocket, completed
 from support.virtual_time import VirtualTime

@@ -1,5 +1,5 @@
 """Nodes of a PKI: real daemons with certificates of `scuttled cert`. What is wrong with a
-certificate, and how both ends report it, is tested in tests/unit/system/transport/test_tls.py.
+certificate, and how both ends report it, is tested in tests/unit/runtime/transport/test_tls.py.
 
 On one machine links are in the clear, except those of a node that has a certificate to show: so
 whatever is refused here is refused for its certificate.

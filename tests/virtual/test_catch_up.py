@@ -6,10 +6,10 @@ import signal
 import pytest
 from support.waiting import until
 
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.npm.bridge import Bridge
 from scuttled.daemon.npm.server import NpmPeer
 from scuttled.daemon.npm.session import NpmConversation
+from scuttled.util.instant import Instant
 
 MEMORY = ["--memory"]
 SERVERS = 'servers:{% for _, address in items("svc/") %} {{ address }}{% endfor %}'

@@ -54,8 +54,9 @@ from scuttled.core.replica.folds import FOLD_SOURCES_MAX, FOLDED_MAX
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import TOMBSTONES_PER_CALL_MAX, IsStable, Slots, died_ms
 from scuttled.core.replica.sources import SOURCES_MANY
-from scuttled.core.replica.update import TICKS_PER_MS, Instant, NodeId, Source
+from scuttled.core.replica.update import TICKS_PER_MS, NodeId, Source
 from scuttled.core.replica.version_vector import Clock
+from scuttled.util.instant import Instant
 from scuttled.util.units import format_names, natural_key
 
 SPREAD_S = 1.0  # nodes start their queries at different moments within this time

@@ -41,8 +41,9 @@ from scuttled.core.protocol.messages import (
 )
 from scuttled.core.replica.hlc import Author
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
 from scuttled.util.backoff import Backoff
+from scuttled.util.instant import Instant
 from scuttled.util.subscribers import Subscribers
 
 # Queries that are remembered. One that arrives again after it was forgotten is answered again.

@@ -46,7 +46,7 @@ from scuttled.core.protocol.messages import QUERIES, TOTALS, Ask, Tell
 from scuttled.core.replica.fingerprint import BUCKETS, bucket_of, fingerprint, total
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
-from scuttled.core.replica.update import Instant
+from scuttled.util.instant import Instant
 from scuttled.util.printable import one_line
 from scuttled.util.units import format_names
 

@@ -25,7 +25,7 @@ from scuttled.core.protocol.flow_control import ROUND_S
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Bottleneck
 from scuttled.core.protocol.session import Session
-from scuttled.core.replica.update import Instant
+from scuttled.util.instant import Instant
 
 ACK_GAP_MAX_S = 10.0  # between two acknowledgements; after a longer time, the peer was away
 DRAIN_S = 30.0  # time in which a backlog is to be worked off

@@ -8,7 +8,8 @@ from scuttled.core.protocol.handshake import DONE
 from scuttled.core.protocol.host import End
 from scuttled.core.protocol.messages import Hello
 from scuttled.core.protocol.progress import FIRST_WINDOW_BYTES, Window
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
+from scuttled.util.instant import Instant
 
 
 class Phase(Enum):

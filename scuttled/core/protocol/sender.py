@@ -57,13 +57,13 @@ from scuttled.core.replica.sources import SOURCES_MAX, check_sources
 from scuttled.core.replica.update import (
     STAMP_BYTES,
     TIMESTAMP_MAX,
-    Instant,
     Source,
     Stamp,
     stamp,
     timestamp_of,
 )
 from scuttled.core.replica.version_vector import Clock
+from scuttled.util.instant import Instant
 
 # Stretches of the log that a sender remembers to skip. Beyond that it sends duplicates.
 SKIPS_MAX = 256

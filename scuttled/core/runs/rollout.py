@@ -15,8 +15,8 @@ from scuttled.api import runs
 from scuttled.api.labels import select
 from scuttled.api.runs import BAD, GOOD, OPEN, ORDER_S, Order, Report, Result, State
 from scuttled.api.status import MemberRow
-from scuttled.core.replica.update import Instant
 from scuttled.errors import NO, TEMPFAIL, Refused, did_you_mean
+from scuttled.util.instant import Instant
 from scuttled.util.units import format_duration, natural_key
 
 TARGETS_MAX = 2000  # so that their list fits into a value

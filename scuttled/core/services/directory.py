@@ -39,7 +39,7 @@ from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.receiver import Receiver
 from scuttled.core.replica.arrival_log import SEGMENT_ENTRIES
 from scuttled.core.replica.change import CLEAR, JSON, SLOT_AT, Slot, slot_of
-from scuttled.core.replica.update import TICKS_PER_MS, Instant, NodeId, node_of
+from scuttled.core.replica.update import TICKS_PER_MS, NodeId, node_of
 from scuttled.core.services.entries import Entry, read_entries, reason
 from scuttled.core.services.presence import (
     ABSENT,
@@ -53,6 +53,7 @@ from scuttled.core.services.presence import (
 )
 from scuttled.errors import ConfigError
 from scuttled.util.address import parse_address
+from scuttled.util.instant import Instant
 
 # After a partition, verdicts are withdrawn one by one. The last resort outlasts it by this long.
 HEALING_S = 5.0

@@ -28,10 +28,10 @@ from scuttled.api.services import (
     normal_ip,
 )
 from scuttled.core.membership.membership import Membership
-from scuttled.core.replica.update import Instant
 from scuttled.core.services.entries import Entry, read_entries, reason, write_entries
 from scuttled.errors import Refused
 from scuttled.util.address import to_ip
+from scuttled.util.instant import Instant
 
 MISSED_MAX = 3  # reports in a row, after which an instance is failing
 REASONS_MAX = 3  # that are published in turn while an instance is starting

@@ -29,9 +29,10 @@ from scuttled.core.protocol.exchange import Pause
 from scuttled.core.protocol.link import SILENCE_S, Link
 from scuttled.core.protocol.messages import Code, Delta, Reset
 from scuttled.core.replica.change import SLOT_AT, parse
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
 from scuttled.core.trust.trust import KEYS, Statement, Trust, read_statement, statement_of
 from scuttled.errors import RemoteProtocolError
+from scuttled.util.instant import Instant
 
 SCREENING_S = 3.0
 ANSWERS = 3  # so that two machines that were expelled together can't vouch for each other

@@ -49,9 +49,10 @@ from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import CHAIN_MAX, Admission, Code, Hello, Proof
 from scuttled.core.replica.change import JSON, KIND_BITS, SLOT_AT, Slot, parse
 from scuttled.core.replica.signatures import KEY_BYTES, Check, Keyring, id_of_key
-from scuttled.core.replica.update import TIMESTAMP_MAX, Instant, NodeId, Source, node_of
+from scuttled.core.replica.update import TIMESTAMP_MAX, NodeId, Source, node_of
 from scuttled.core.trust.invitations import ADMITTED, EXCLUDED_BY, EXPELLED, JOINED, Invitations
 from scuttled.errors import Refused, ScuttledError, StorageError
+from scuttled.util.instant import Instant
 from scuttled.util.printable import one_line
 from scuttled.util.strict_json import read_object
 

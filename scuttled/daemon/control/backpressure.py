@@ -20,9 +20,9 @@ from scuttled.core.models.registry import MODELS
 from scuttled.core.node.node import Node
 from scuttled.core.node.throughput import ThroughputMeter
 from scuttled.core.protocol.flow_control import TypeFlow
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.requests import Request
 from scuttled.errors import ConfigError, TimedOut
+from scuttled.util.instant import Instant
 from scuttled.util.units import format_duration
 
 BURST_S = 0.25  # seconds of the allowed rate that may be written at once

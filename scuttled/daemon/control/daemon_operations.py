@@ -14,7 +14,6 @@ from scuttled.core.node.node import Node
 from scuttled.core.notices import Problem
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.operation import (
     DAEMON,
     NOTHING,
@@ -32,6 +31,7 @@ from scuttled.daemon.control.operation import (
 from scuttled.errors import NoCommonProtocol, Refused, UsageError
 from scuttled.system.histogram import BOUNDS_S
 from scuttled.system.logs import KeptLine, LogRing
+from scuttled.util.instant import Instant
 from scuttled.util.printable import one_line
 from scuttled.version import __version__
 

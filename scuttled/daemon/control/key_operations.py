@@ -29,7 +29,7 @@ from scuttled.core.replica.change import (
 )
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
-from scuttled.core.replica.update import TICKS_PER_MS, Instant, source_text, timestamp_of
+from scuttled.core.replica.update import TICKS_PER_MS, source_text, timestamp_of
 from scuttled.daemon.control.bulk_load import MODES, STEP_ENTRIES, Bulk
 from scuttled.daemon.control.operation import (
     NOTHING,
@@ -59,6 +59,7 @@ from scuttled.daemon.control.watch import (
     text_of,
 )
 from scuttled.errors import DataError, Refused, UsageError
+from scuttled.util.instant import Instant
 from scuttled.util.units import a_model
 
 MODEL_BYTES_MAX = 768 << 10  # of a model that is read as one value

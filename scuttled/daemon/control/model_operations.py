@@ -25,7 +25,6 @@ from scuttled.core.replica.update import (
     STAMP_BYTES,
     TICKS_PER_MS,
     TIMESTAMP_MAX,
-    Instant,
     Source,
     Update,
     parse_source,
@@ -50,6 +49,7 @@ from scuttled.daemon.control.operation import (
     text,
 )
 from scuttled.errors import DataError, Refused, TooManySources, UsageError
+from scuttled.util.instant import Instant
 from scuttled.util.units import a_model, counted
 
 # An option of a model: 0 means never, and None leaves it as it is.

@@ -34,12 +34,12 @@ from scuttled.core.node.catalog import is_dropped
 from scuttled.core.node.catch_up import NOT_CAUGHT_UP
 from scuttled.core.node.node import DEFAULT_MODEL, Node
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.backpressure import max_delay_s
 from scuttled.daemon.control.operation import NOTHING, Answer, Fields, Result, Work
 from scuttled.daemon.control.requests import Request, Requests
 from scuttled.daemon.control.watch import any_matcher
 from scuttled.errors import TimedOut, UsageError
+from scuttled.util.instant import Instant
 
 # --- which requests use the state ---
 #

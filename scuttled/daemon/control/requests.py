@@ -7,7 +7,6 @@ from operator import itemgetter
 
 from scuttled.api.protocol import DEPTH_MAX, TOO_DEEP, Message
 from scuttled.core.node.node import Node
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control import (
     access_operations,
     cluster_operations,
@@ -30,6 +29,7 @@ from scuttled.daemon.control.operation import (
     number,
 )
 from scuttled.errors import NotPermitted, UsageError
+from scuttled.util.instant import Instant
 from scuttled.util.json_depth import is_deeper
 from scuttled.version import __version__
 

@@ -15,7 +15,6 @@ from scuttled.api.services import (
     normal_host,
 )
 from scuttled.core.node.node import Node
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.operation import (
     DAEMON,
     NOTHING,
@@ -30,6 +29,7 @@ from scuttled.daemon.control.operation import (
 )
 from scuttled.errors import Unavailable
 from scuttled.system.machine import network_id
+from scuttled.util.instant import Instant
 
 ROWS_MAX = 1000  # in one part of the stream
 ADDRESSES_MAX = 256  # of a client, among which that of its instance is chosen

@@ -29,9 +29,9 @@ from dns.rdatatype import RdataType
 
 from scuttled.api.services import ADDRESS_LABEL, Instance, is_label, normal_ip
 from scuttled.core.node.node import Node
-from scuttled.core.replica.update import Instant
 from scuttled.errors import ConfigError
 from scuttled.util.address import is_ip, parse_address
+from scuttled.util.instant import Instant
 
 TTL_S = 1  # of all records, and of negative answers
 PLAIN_BYTES = 512  # what a client without EDNS accepts by UDP

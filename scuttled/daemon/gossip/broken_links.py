@@ -15,10 +15,11 @@ from typing import NamedTuple
 
 from scuttled.core.notices import Problem
 from scuttled.core.protocol.link import ORDERLY_CODES, Link
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
 from scuttled.errors import ConfigError
 from scuttled.util.address import parse_address
 from scuttled.util.backoff import Backoff
+from scuttled.util.instant import Instant
 
 BREAKS_MIN = 3  # in a row, from which they are a problem
 FORGET_S = 60.0  # a series of breaks is over if none follows within this time

@@ -13,8 +13,9 @@ from scuttled.core.protocol.host import End
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Code
 from scuttled.core.replica.signatures import id_of_key
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
 from scuttled.daemon.gossip.targets import Peer
+from scuttled.util.instant import Instant
 from scuttled.util.units import format_names, natural_key
 
 CODES = (Code.EXPELLED, Code.KEY, Code.CERTIFICATE, Code.CLUSTER, Code.VERSION)  # the worst first

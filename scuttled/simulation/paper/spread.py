@@ -26,8 +26,9 @@ from scuttled.core.protocol.messages import Delta, Message
 from scuttled.core.protocol.session import Session
 from scuttled.core.replica.change import TEXT
 from scuttled.core.replica.hlc import Author
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
 from scuttled.errors import UsageError
+from scuttled.util.instant import Instant
 
 # --- findings, in each output format of the command ---
 

@@ -9,7 +9,8 @@ from scuttled.core.models.counter import Counter
 from scuttled.core.models.events import Events
 from scuttled.core.models.map import Map
 from scuttled.core.replica.hlc import RANDOM_LIFE, Author
-from scuttled.core.replica.update import Instant, NodeId
+from scuttled.core.replica.update import NodeId
+from scuttled.util.instant import Instant
 from support.scenes import WALL, a_node, pull
 
 WEEK_S = 7 * 86_400

@@ -13,7 +13,7 @@ from scuttled.core.membership.addresses import (
 )
 from scuttled.core.membership.membership import Member
 from scuttled.core.protocol.link import Link
-from scuttled.core.replica.update import Instant
+from scuttled.util.instant import Instant
 
 WILDCARD = ("0.0.0.0:7960",)
 HERE = "127.0.0.1:7960"

@@ -43,7 +43,7 @@ from scuttled.core.protocol import codec
 from scuttled.core.protocol.messages import ClockMessage
 from scuttled.core.protocol.session import Session
 from scuttled.core.replica.change import DELETED, TEXT
-from scuttled.core.replica.update import Instant
+from scuttled.util.instant import Instant
 
 LATE_S = 100.0  # what was deleted at the start may be forgotten then
 

@@ -24,7 +24,8 @@ from support.scenes import (
 
 from scuttled.core.node.lives import LIVES_MAX, PastLives
 from scuttled.core.node.timekeeping import JUMP_MS
-from scuttled.core.replica.update import Instant, source_text, timestamp_of
+from scuttled.core.replica.update import source_text, timestamp_of
+from scuttled.util.instant import Instant
 
 
 class Site:

@@ -29,9 +29,9 @@ from scuttled.core.node.node import CHECK_S, CHECK_SOON_S, DEFAULT_MODEL, MEMBER
 from scuttled.core.protocol.link import Link
 from scuttled.core.protocol.messages import Code
 from scuttled.core.replica.change import TEXT
-from scuttled.core.replica.update import Instant
 from scuttled.core.replica.version_vector import Clock
 from scuttled.errors import DataError, Refused
+from scuttled.util.instant import Instant
 from scuttled.util.subscribers import Subscribers
 
 

@@ -48,8 +48,9 @@ from scuttled.core.protocol.messages import (
 )
 from scuttled.core.protocol.progress import WINDOW_BYTES
 from scuttled.core.replica import sources
-from scuttled.core.replica.update import Instant, stamp
+from scuttled.core.replica.update import stamp
 from scuttled.errors import RemoteProtocolError
+from scuttled.util.instant import Instant
 
 
 def a_second_later(*nodes):

@@ -35,8 +35,9 @@ from scuttled.core.protocol.sender import RECORD_OVERHEAD
 from scuttled.core.protocol.session import Session
 from scuttled.core.replica.change import slot_of
 from scuttled.core.replica.sources import SOURCES_MAX
-from scuttled.core.replica.update import RECORD_BYTES_MAX, Instant
+from scuttled.core.replica.update import RECORD_BYTES_MAX
 from scuttled.core.replica.version_vector import Clock
+from scuttled.util.instant import Instant
 
 AHEAD_MS = SKEW_MS + 5000
 

@@ -41,8 +41,8 @@ from scuttled.core.protocol.session import Session
 from scuttled.core.replica import rejoin
 from scuttled.core.replica.change import CLEAR, slot_of
 from scuttled.core.replica.rejoin import KEYS_BYTES_MAX, KEYS_MAX, NAMED_MAX, Rejoined, join
-from scuttled.core.replica.update import Instant
 from scuttled.errors import RemoteProtocolError
+from scuttled.util.instant import Instant
 
 LATER = WALL + 1000  # when the RESET comes
 

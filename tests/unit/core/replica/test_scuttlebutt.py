@@ -20,9 +20,10 @@ from support.scenes import (
 from scuttled.core.replica.change import SEAL_BYTES, SLOT_BYTES_MAX, TEXT, make_change
 from scuttled.core.replica.scuttlebutt import COMPACT_ENTRIES_MIN, Scuttlebutt
 from scuttled.core.replica.sources import SOURCES_MAX
-from scuttled.core.replica.update import CHANGE_BYTES_MAX, RECORD_BYTES_MAX, Instant, stamp
+from scuttled.core.replica.update import CHANGE_BYTES_MAX, RECORD_BYTES_MAX, stamp
 from scuttled.core.replica.version_vector import Clock
 from scuttled.errors import DataError, Refused, RemoteProtocolError
+from scuttled.util.instant import Instant
 
 
 class Tallies(Scuttlebutt):

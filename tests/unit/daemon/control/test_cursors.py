@@ -13,7 +13,7 @@ from scuttled.api.watching import WatchPosition, clocks_text, split_cursor
 from scuttled.core.replica.change import TEXT
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.storage_cursor import Marks
-from scuttled.core.replica.update import Instant, source_text, stamp
+from scuttled.core.replica.update import source_text, stamp
 from scuttled.core.replica.version_vector import Clock
 from scuttled.daemon.control.watch import (
     CLOCK_ENTRIES_MAX,
@@ -23,6 +23,7 @@ from scuttled.daemon.control.watch import (
     read_cursor,
 )
 from scuttled.errors import UsageError
+from scuttled.util.instant import Instant
 
 LOG = "9f3ac21b44d0e713.1.3610a686"
 

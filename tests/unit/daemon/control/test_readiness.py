@@ -10,10 +10,10 @@ from support.scenes import WALL, a_door, a_node
 from support.sockets import on_sockets, socket_pair
 from support.waiting import comes_true
 
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control.server import Control
 from scuttled.daemon.http.server import InnerClient
 from scuttled.errors import TEMPFAIL, Refused, TimedOut
+from scuttled.util.instant import Instant
 
 pytestmark = on_sockets
 

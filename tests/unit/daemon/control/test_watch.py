@@ -9,11 +9,11 @@ from support.control_caller import NodeCaller
 from support.scenes import NOW, WALL, a_node, at, default, examples, node_id, put, values, write
 
 from scuttled.core.replica.change import TEXT
-from scuttled.core.replica.update import Instant
 from scuttled.daemon.control import key_operations as scanning
 from scuttled.daemon.control import watch as watching
 from scuttled.daemon.control.watch import Watch, any_matcher, matcher
 from scuttled.errors import DataError, UsageError
+from scuttled.util.instant import Instant
 
 DROPPED = ("reset", "model default was dropped")
 FORGOTTEN = ("reset", "model default was reset, or has forgotten deletions")

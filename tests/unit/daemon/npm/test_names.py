@@ -8,9 +8,10 @@ import pytest
 from support.npm_talk import meet, peer, said, say, updates
 from support.scenes import SKEW_MS, WALL, a_node, default, values
 
-from scuttled.core.replica.update import Instant, life_of, source_text
+from scuttled.core.replica.update import life_of, source_text
 from scuttled.daemon.npm.bridge import Bridge
 from scuttled.daemon.npm.session import SCAN_ENTRIES_MAX
+from scuttled.util.instant import Instant
 
 
 def news(node):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from scuttled.errors import CONFIG, DATAERR, UNAVAILABLE, USAGE
-from scuttled.system.systemd import (
+from scuttled.runtime.systemd import (
     DNS,
     FIRST_FD,
     GOSSIP,
@@ -57,7 +57,7 @@ def test_the_watchdog_gets_two_signs_of_life_per_interval():
 def test_inherited_sockets_are_found_by_name_and_kept_from_children(tmp_path, monkeypatch):
     """Without the one that takes datagrams."""
     first = 200  # pytest has other files where systemd puts the sockets
-    monkeypatch.setattr("scuttled.system.systemd.FIRST_FD", first)
+    monkeypatch.setattr("scuttled.runtime.systemd.FIRST_FD", first)
     for at, kind in enumerate([*[socket.SOCK_STREAM] * 4, socket.SOCK_SEQPACKET]):
         with socket.socket(socket.AF_UNIX, kind) as sock:
             sock.bind(str(tmp_path / str(at)))
@@ -138,7 +138,7 @@ def test_an_instance_differs_from_the_service_only_in_its_places():
 
 def test_an_enabled_gossip_socket_is_found_for_its_own_service_only(tmp_path, monkeypatch):
     """A daemon without its sockets listens where its configuration says: often on loopback only."""
-    monkeypatch.setattr("scuttled.system.systemd.UNIT_FOLDERS", (str(tmp_path),))
+    monkeypatch.setattr("scuttled.runtime.systemd.UNIT_FOLDERS", (str(tmp_path),))
     wants = tmp_path / "sockets.target.wants"
     wants.mkdir()
     for name in ("scuttled.socket", "scuttled-gossip.socket"):
