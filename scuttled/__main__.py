@@ -13,7 +13,7 @@ TYPE_CHECKING = False  # as in `typing`, which is slow to import
 if TYPE_CHECKING:
     from typing import NoReturn, TextIO
 
-    from scuttled.cli.context import Settings
+    from scuttled.cli.context import Invocation
     from scuttled.errors import ScuttledError
 
 _STOP_SIGNALS = (1, 15)  # SIGHUP, SIGTERM
@@ -76,9 +76,9 @@ def run(args: Sequence[str]) -> int:
     settings = None
     try:
         from scuttled.cli import output
-        from scuttled.cli.context import Settings
+        from scuttled.cli.context import Invocation
 
-        settings = Settings()
+        settings = Invocation()
         settings.words = list(args)
         code = _INTERRUPTED
         failure: Exception | None = None
@@ -117,7 +117,7 @@ def run(args: Sequence[str]) -> int:
         return stop.code
 
 
-def _invoke(args: list[str], settings: "Settings") -> int:
+def _invoke(args: list[str], settings: "Invocation") -> int:
     """Run the command, or answer a request of the shell for completions."""
     from scuttled.cli.declaration import run_usual_form
 

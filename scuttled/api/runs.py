@@ -6,7 +6,7 @@ They are JSON objects in an ordinary map:
     NAME/NODE         a `Report`, written by the listener of that machine
     NAME/NODE/order   an `Order`, written by `run`
 
-Any member can write them, so `unpack` checks each field. core/runs has the rules of both ends.
+Any member can write them, so `unpack` checks each field. tools/runs has the rules of both ends.
 """
 
 import json

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import click
 
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 
 S = TypeVar("S", bound=Sized)
 
@@ -19,10 +19,10 @@ _INTERVAL_S = 0.1  # between two changes of the bar
 class Progress:
     """Progress of work of `length` units of any kind. The bar disappears after the `with` block."""
 
-    def __init__(self, label: str, length: int, settings: Settings) -> None:
+    def __init__(self, label: str, length: int, invocation: Invocation) -> None:
         self._label = label
         self._length = length
-        self._is_enabled = not settings.quiet and output.stderr_is_tty()
+        self._is_enabled = not invocation.quiet and output.stderr_is_tty()
         self._draw_at = time.monotonic() + _DELAY_S  # when the bar is drawn next
         self._pending = 0  # units that are done, but not on the bar yet
         self._bar: Any = None

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.errors import UsageError
 from scuttled.util.units import counted, format_names
 
@@ -18,16 +18,16 @@ _DASHES = r"\-\u2010-\u2014\u2212"
 _OPTION = re.compile(rf"[{_DASHES}]{{1,2}}[A-Za-z][A-Za-z0-9_.{_DASHES}]*(=.*|\s*)", re.DOTALL)
 
 
-def check_arguments(settings: Settings, arguments: Iterable[str]) -> None:
+def check_arguments(invocation: Invocation, arguments: Iterable[str]) -> None:
     """Check that no argument before a `--` looks like an option.
 
     Raises UsageError on a terminal, and warns elsewhere. There is no hint: pasted, the command with
     `--` would carry out the slip.
     """
-    typed = set(settings.words_before_dashes)
+    typed = set(invocation.words_before_dashes)
     for word in arguments:
         if word in typed and _OPTION.fullmatch(word):
-            if settings.can_ask:
+            if invocation.can_ask:
                 message = f"no such option {word!r:.60}; if it is data, put -- before the arguments"
                 raise UsageError(message)
             output.say(
@@ -36,15 +36,15 @@ def check_arguments(settings: Settings, arguments: Iterable[str]) -> None:
             return
 
 
-def say_created(settings: Settings, model: str, verb: str = "created") -> None:
+def say_created(invocation: Invocation, model: str, verb: str = "created") -> None:
     """Say that a write has created a model, and name a similar one."""
     from difflib import get_close_matches  # slow to import
 
-    models = [row["name"] for row in settings.request("model_list")["models"]]
+    models = [row["name"] for row in invocation.request("model_list")["models"]]
     others = {name.lower(): name for name in models if name != model}
     similar = [others[name] for name in get_close_matches(model.lower(), others, 1)]
     remark = f"; a similar one is {similar[0]}" if similar else ""
-    settings.say(f"scuttled: {verb} model {model}{remark}")
+    invocation.note(f"{verb} model {model}{remark}")
 
 
 def neighbours(prefixes: Sequence[str], keys: Iterable[str]) -> str:

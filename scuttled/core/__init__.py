@@ -7,7 +7,6 @@
     membership   members, the failure detector, queries to all nodes
     trust        which machines may join
     services     instances of services, and which of them count
-    runs         commands on the fleet: what to order next, and which orders count
     node         owns models and links
 
 The modules `scuttlebutt` and `slots` are names that release 0.1 has documented.

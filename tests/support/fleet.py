@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from scuttled.cli.cli import cli, invoke
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.client.client import Client
 from support import hints
 from support.commands import Tail, begin_scuttled, clean_environ, run_on_terminal, run_scuttled
@@ -166,7 +166,7 @@ class Daemon:
     def wait(self, *conditions, timeout_s=PATIENCE_S):
         """Run `scuttled wait` in this process. Most waits end before a new one would have begun."""
         args = ["wait", *conditions, "--timeout", f"{timeout_s:g}s"]
-        assert invoke(cli, args, Settings(self.env)) == 0
+        assert invoke(cli, args, Invocation(self.env)) == 0
 
     def join(self, target):
         """Run `scuttled join`, which by default waits only 3 s for the link."""

@@ -8,7 +8,7 @@ from datetime import datetime
 import pytest
 
 from scuttled.cli.commands import undo
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 
 
 def values(daemon, model="default"):
@@ -168,7 +168,7 @@ def test_nothing_is_written_if_a_key_changes_during_the_question(changed, monkey
     def write_meanwhile(settings, *_, **__):
         settings.request("set", key="app/port", kind="text", value=b"83")
 
-    monkeypatch.setattr(Settings, "confirm", write_meanwhile)
+    monkeypatch.setattr(Invocation, "confirm", write_meanwhile)
     code, screen = changed.on_terminal("undo", "--to", "1m")
     assert (code, "changed meanwhile" in screen) == (1, True)
     assert "app/db" not in values(changed)

@@ -18,7 +18,7 @@ from scuttled.api.limits import VALUE_BYTES_MAX
 from scuttled.api.rows import ChangeRow
 from scuttled.api.verbs import loads
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import command, lifetime, option
 from scuttled.cli.progress import Progress
 from scuttled.client.client import BATCHES, TIMEOUT_S, Client, Fields
@@ -51,14 +51,14 @@ def figures(
     }
 
 
-def show_figures(settings: Settings, size: int, *results: dict[str, Any]) -> None:
+def show_figures(invocation: Invocation, size: int, *results: dict[str, Any]) -> None:
     """Print the results. `size` is that of a value in bytes, and is part of the JSON only."""
 
     def cell(name: str) -> Callable[[dict[str, Any]], str]:
         return lambda row: "-" if row[name] is None else f"{row[name]:{_FORMATS.get(name, '')}}"
 
     names = ["what", *_FORMATS]
-    settings.show(
+    invocation.show(
         results,
         {name.upper().replace("_", " "): cell(name) for name in names},
         " ".join(names),
@@ -75,7 +75,7 @@ _CONFIRM_ABOVE_BYTES = 32_000_000  # total size of all values
 class Run:
     """A connection, the model to write to, and the amount of work."""
 
-    settings: Settings
+    invocation: Invocation
     client: Client
     model: str
     count: int  # number of keys, and of operations unless `for_s` is given
@@ -84,7 +84,7 @@ class Run:
     members: int  # number of other members
 
     def show(self, *results: dict[str, Any]) -> None:
-        show_figures(self.settings, len(self.value), *results)
+        show_figures(self.invocation, len(self.value), *results)
 
     def key(self, number: int) -> str:
         return f"key/{number % self.count:07}"
@@ -105,7 +105,7 @@ class Run:
     def load(self) -> None:
         """Write all keys, in the same batches as `import`."""
         keys = dict.fromkeys(map(self.key, range(self.count)), self.value)
-        with Progress("loading", self.count, self.settings) as progress:
+        with Progress("loading", self.count, self.invocation) as progress:
             for answer in self.client.pipeline(loads(keys, self.model), window=BATCHES):
                 progress.advance(answer["count"])
 
@@ -122,7 +122,7 @@ class Run:
         total = self.count if self.for_s is None else ceil(self.for_s * 1000)
         number = done = 0
         start_monotonic, start = time.monotonic(), time.perf_counter()
-        with Progress(what, total, self.settings) as progress:
+        with Progress(what, total, self.invocation) as progress:
             while done < total or in_flight:
                 if done < total:
                     sent = time.perf_counter()
@@ -143,7 +143,7 @@ class Run:
 
 @contextmanager
 def _bench_run(
-    settings: Settings,
+    invocation: Invocation,
     for_s: float | None = None,
     *,
     count: int,
@@ -158,7 +158,7 @@ def _bench_run(
     members passes `min_members`, and raises Refused if there are fewer or one is silent. Also
     raises Refused if another run uses this daemon, or was killed.
     """
-    with settings.connect() as client:
+    with invocation.connect() as client:
         members = client.request("members")["members"]
         others = [member for member in members if member["state"] not in ("self", "forgotten")]
         if min_members is not None:
@@ -172,11 +172,11 @@ def _bench_run(
         amount = f"{counted(count)} of {counted(size, 'byte')}, {format_bytes(count * size)}"
         replicas = f", replicated to {counted(len(others), 'other member')}" if others else ""
         if count * size > _CONFIRM_ABOVE_BYTES:
-            settings.check_can_ask(f"write {amount}", yes=yes)
-            settings.confirm(f"write {amount}{replicas}", yes=yes)
+            invocation.check_can_ask(f"write {amount}", yes=yes)
+            invocation.confirm(f"write {amount}{replicas}", yes=yes)
         if for_s:
             rounds = f"{rounds or ', repeatedly'} for {format_duration(for_s)}"
-        settings.say(f"writing {amount}{rounds}, to a model that is dropped at the end{replicas}")
+        invocation.say(f"writing {amount}{rounds}, to a model that is dropped at the end{replicas}")
 
         # There is one model for each node, named by its id. Every node keeps the name of a dropped
         # model and one mark, so new names would pile up until no more models can be made.
@@ -191,28 +191,28 @@ def _bench_run(
                     f"model {model} exists: another bench is running on this daemon, or was killed",
                     hint=f"scuttled model drop {model} --yes",
                 )
-            yield Run(settings, client, model, count, os.urandom(size), for_s, len(others))
+            yield Run(invocation, client, model, count, os.urandom(size), for_s, len(others))
         except BaseException:
             if owns_model:
                 try:
-                    _drop(settings, model)
+                    _drop(invocation, model)
                 except ScuttledError as error:  # the error that ended the measurement is raised
                     output.say(f"scuttled: {error.message}")
             raise
-        _drop(settings, model)
+        _drop(invocation, model)
 
 
 def _exists(client: Client, name: str) -> bool:
     return any(model["name"] == name for model in client.request("model_list")["models"])
 
 
-def _drop(settings: Settings, name: str) -> None:
+def _drop(invocation: Invocation, name: str) -> None:
     """Drop the model if it exists.
 
     Uses a new connection, since the measurement may have been interrupted in mid-message.
     """
     try:
-        with settings.connect() as client:
+        with invocation.connect() as client:
             if _exists(client, name):
                 client.request("model_drop", model=name)
     except BaseException:
@@ -258,7 +258,7 @@ def bench() -> None:
 
 
 @command("bench set", options=_size_options(1000) | _FOR)
-def set_(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
+def set_(invocation: Invocation, window: int = _WINDOW, **options: Any) -> None:
     """Time writes, one by one and several in flight.
 
     A write is answered once it is on disk here, as `storage.sync` requires. All requests use one
@@ -268,7 +268,7 @@ def set_(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
         scuttled bench set
         scuttled bench set -n 200 -c 32 --for 1s -j
     """
-    with _bench_run(settings, rounds=", twice", **options) as run:
+    with _bench_run(invocation, rounds=", twice", **options) as run:
 
         def send(number: int) -> Callable[[], object]:
             return run.client.begin("set", **run.set_fields(number))
@@ -277,14 +277,14 @@ def set_(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
 
 
 @command("bench get", options=_size_options(1000) | _FOR)
-def get(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
+def get(invocation: Invocation, window: int = _WINDOW, **options: Any) -> None:
     """Time reads, one by one and several in flight.
 
     Examples:
         scuttled bench get
         scuttled bench get -n 200 -c 32 --for 1s -j
     """
-    with _bench_run(settings, **options) as run:
+    with _bench_run(invocation, **options) as run:
 
         def send(number: int) -> Callable[[], object]:
             return run.client.begin("get", model=run.model, key=run.key(number))
@@ -294,7 +294,7 @@ def get(settings: Settings, window: int = _WINDOW, **options: Any) -> None:
 
 
 @command("bench watch", options=_size_options(500) | _FOR)
-def watch(settings: Settings, **options: Any) -> None:
+def watch(invocation: Invocation, **options: Any) -> None:
     """Time from a write until a watcher on this daemon has it.
 
     Examples:
@@ -302,8 +302,8 @@ def watch(settings: Settings, **options: Any) -> None:
         scuttled bench watch -n 50 -j
     """
     with (
-        _bench_run(settings, **options) as run,
-        settings.connect() as watcher,
+        _bench_run(invocation, **options) as run,
+        invocation.connect() as watcher,
         closing(watcher.stream("watch", model=run.model)) as stream,
     ):
         rows = (ChangeRow.of(row) for part in stream for row in part)
@@ -322,7 +322,7 @@ def watch(settings: Settings, **options: Any) -> None:
 
 
 @command("bench converge", options=_size_options(100) | _FOR)
-def converge(settings: Settings, **options: Any) -> None:
+def converge(invocation: Invocation, **options: Any) -> None:
     """Time from a write until all other members have it on disk.
 
     Writes one key at a time, as `set --wait all` does. Exits with 1 if there is no other member, or
@@ -332,13 +332,13 @@ def converge(settings: Settings, **options: Any) -> None:
         scuttled bench converge
         scuttled bench converge -n 20 -j
     """
-    wait_s = settings.wait_s(TIMEOUT_S)
-    with _bench_run(settings, min_members=1, **options) as run:
+    wait_s = invocation.wait_s(TIMEOUT_S)
+    with _bench_run(invocation, min_members=1, **options) as run:
         run.show(run.measure("converge", lambda n: partial(run.write_everywhere, n, wait_s)))
 
 
 @command("bench catch-up", options=_size_options(10_000))
-def catch_up(settings: Settings, **options: Any) -> None:
+def catch_up(invocation: Invocation, **options: Any) -> None:
     """Time until many keys have reached all members.
 
     `here`: until all are on disk on this node, written as by `import`. `members`: from the same
@@ -349,12 +349,12 @@ def catch_up(settings: Settings, **options: Any) -> None:
         scuttled bench catch-up
         scuttled bench catch-up -n 1000 -j
     """
-    with _bench_run(settings, min_members=0, **options) as run, settings.connect() as watcher:
+    with _bench_run(invocation, min_members=0, **options) as run, invocation.connect() as watcher:
         start = time.perf_counter()
         run.load()
         results = [figures("here", run.count, time.perf_counter() - start)]
         if run.members:
-            run.write_everywhere(0, settings.wait_s(_CATCH_UP_TIMEOUT_S))
+            run.write_everywhere(0, invocation.wait_s(_CATCH_UP_TIMEOUT_S))
             results.append(figures("members", run.count, time.perf_counter() - start))
         start = time.perf_counter()
         count = 0

@@ -8,7 +8,7 @@ from scuttled.api.json_form import rfc3339
 from scuttled.api.labels import select
 from scuttled.api.status import AbsentRow, MachineRow, MemberRow, PeerRow, PeerState
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import POSITIVE, argument, command, option, seconds
 from scuttled.client.client import Client
 from scuttled.errors import Refused, TimedOut, did_you_mean
@@ -96,7 +96,7 @@ def _narrowed(cells: Cells[Row], rows: list[Row], *spare: str) -> Cells[Row]:
 
 
 @command("peers")
-def peers(settings: Settings) -> None:
+def peers(invocation: Invocation) -> None:
     """Show this node and its peers.
 
     LAG is how many updates the peer has not acknowledged, and for how long. STATE is self, up,
@@ -112,13 +112,13 @@ def peers(settings: Settings) -> None:
         scuttled peers
         scuttled peers -j
     """
-    show_peers(settings, settings.request("peers")["peers"])
+    show_peers(invocation, invocation.request("peers")["peers"])
 
 
-def show_peers(settings: Settings, rows: list[PeerRow]) -> None:
+def show_peers(invocation: Invocation, rows: list[PeerRow]) -> None:
     """Write peers. A table also has the reasons and hints of those that are not up."""
     cells: Cells[PeerRow] = {
-        "NODE": lambda peer: settings.label(peer["name"], peer["node"]),
+        "NODE": lambda peer: invocation.label(peer["name"], peer["node"]),
         "ADDRESS": lambda peer: address_cell(peer, peer.get("configured")),
         "STATE": lambda peer: peer["state"],
         "RTT": lambda peer: rtt_cell(peer["rtt_ms"]),
@@ -128,13 +128,13 @@ def show_peers(settings: Settings, rows: list[PeerRow]) -> None:
     }
 
     def notes(peer: PeerRow) -> list[str]:
-        hint = settings.with_options(peer.get("hint") or "")
+        hint = invocation.with_options(peer.get("hint") or "")
         return [*map(": ".join, labelled_notes(peer["reason"], hint))]
 
-    if settings.form == "table":
+    if invocation.form == "table":
         rows = sorted(rows, key=_by_name)
         cells = _narrowed(cells, rows, "VERSION")
-    settings.show(
+    invocation.show(
         rows,
         cells,
         "name node address state rtt_ms lag lag_ms seen_ms version reason hint configured"
@@ -148,7 +148,7 @@ def show_peers(settings: Settings, rows: list[PeerRow]) -> None:
 
 @command("ping", dashes=1)
 def ping(
-    settings: Settings,
+    invocation: Invocation,
     peer: str = argument("PEER", complete="members"),
     times: int = option("-n N", "Number of round trips [4].", POSITIVE, default=4),
     every_s: float = option("-i D", "Time between round trips [1s].", seconds, default=1.0),
@@ -166,7 +166,7 @@ def ping(
     """
     rtts_ms: list[float] = []
     try:
-        with settings.connect() as client:
+        with invocation.connect() as client:
             for number in range(times):
                 if number:
                     time.sleep(every_s)
@@ -174,12 +174,12 @@ def ping(
                 name, node, rtt_ms = map(answer.get, ("name", "node", "rtt_ms"))
                 rtts_ms.append(answer["rtt_ms"])
                 columns = [name or "-", node or "-", rtt_ms]
-                settings.show_one(f"{name} ({node})  {rtt_ms:.2f} ms", columns, answer)
+                invocation.show_one(f"{name} ({node})  {rtt_ms:.2f} ms", columns, answer)
                 output.flush()
     finally:
         if len(rtts_ms) > 1:
             mean = sum(rtts_ms) / len(rtts_ms)
-            settings.say(
+            invocation.say(
                 f"{len(rtts_ms)} round trips: min {min(rtts_ms):.2f}, mean {mean:.2f}, "
                 f"max {max(rtts_ms):.2f} ms"
             )
@@ -187,7 +187,7 @@ def ping(
 
 @command("members")
 def members(
-    settings: Settings,
+    invocation: Invocation,
     selectors: tuple[str, ...] = argument("[SELECTOR...]", complete="selectors"),
 ) -> None:
     """Show every node of the cluster that this node knows.
@@ -208,11 +208,11 @@ def members(
         scuttled members -j
         scuttled members web,zone=eu || echo 'there is none'
     """
-    rows: list[MemberRow] = settings.request("members")["members"]
+    rows: list[MemberRow] = invocation.request("members")["members"]
     selected = select(selectors, rows)
     nodes = {member["node"] for each in selected.values() for member in each}
     if nodes or not selectors:
-        _show_members(settings, [row for row in rows if not selectors or row["node"] in nodes])
+        _show_members(invocation, [row for row in rows if not selectors or row["node"] in nodes])
     for selector, matches in selected.items():
         if not matches:
             known = {term for row in rows for term in (row["name"], *row.get("labels", ()))}
@@ -220,7 +220,7 @@ def members(
             raise Refused(f"no machine matches {selector!r:.80}{guess}", hint="scuttled members")
 
 
-def _show_members(settings: Settings, rows: list[MemberRow]) -> None:
+def _show_members(invocation: Invocation, rows: list[MemberRow]) -> None:
     cells: Cells[MemberRow] = {
         "NAME": lambda member: member["name"] or "-",
         "NODE": lambda member: member["node"],
@@ -233,7 +233,7 @@ def _show_members(settings: Settings, rows: list[MemberRow]) -> None:
     }
     if any(member.get("labels") for member in rows):
         cells["LABELS"] = lambda member: ",".join(member["labels"]) or "-"
-    if settings.form == "table":
+    if invocation.form == "table":
         rows.sort(key=_by_name)
         if not any(member.get("invited_by") for member in rows):
             cells = _narrowed(cells, rows, "INVITED BY")
@@ -246,7 +246,7 @@ def _show_members(settings: Settings, rows: list[MemberRow]) -> None:
         labels = ", ".join(member.get("labels", ()))
         return [f"labels: {labels}"] if labels and "LABELS" not in cells else []
 
-    settings.show(
+    invocation.show(
         rows,
         cells,
         "name node state lag seen_ms life address version key invited_by reachable labels",
@@ -266,7 +266,7 @@ _TABLE_KEYS_MAX = 5  # -j shows all keys
 
 @command("verify")
 def verify(
-    settings: Settings,
+    invocation: Invocation,
     repair: bool = option("--repair", "Exchange all data with every peer first."),
 ) -> None:
     """Compare clocks and content with every linked peer.
@@ -284,17 +284,17 @@ def verify(
         scuttled -m default verify -j
         scuttled verify --repair
     """
-    timeout_s = settings.wait_s(_VERIFY_TIMEOUT_S)
+    timeout_s = invocation.wait_s(_VERIFY_TIMEOUT_S)
     deadline = time.monotonic() + timeout_s
-    model = settings.named_model
-    with settings.connect() as client:
+    model = invocation.named_model
+    with invocation.connect() as client:
         if repair:
             wait_ms = int(timeout_s * 1000)
             client.request("verify", wait_s=None, model=model, repair=True, wait_ms=wait_ms)
         findings = _compare_until_settled(client, model, deadline)
     if not findings:
         other_cause = f", or model {model} was dropped" if model else ""
-        settings.say(f"no peer is linked{other_cause}: nothing to compare with")
+        invocation.say(f"no peer is linked{other_cause}: nothing to compare with")
         return
 
     def keys_cell(finding: dict[str, Any]) -> str:
@@ -307,7 +307,7 @@ def verify(
         return ", ".join(sorted(pairs, key=natural_key))
 
     findings.sort(key=lambda finding: (finding["model"], natural_key(finding["name"])))
-    settings.show(
+    invocation.show(
         findings,
         {"MODEL": "model", "PEER": "name", "STATE": "state", "KEYS": keys_cell},
         "model name node state keys",

@@ -13,7 +13,7 @@ import re
 import click
 
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import argument, command
 from scuttled.cli.shell_words import split
 
@@ -102,7 +102,7 @@ SCRIPTS = {"bash": _BASH, "zsh": _ZSH, "fish": _FISH}
 
 @command("completion")
 def completion(
-    settings: Settings, shell: str = argument("{bash|zsh|fish}", values=tuple(SCRIPTS))
+    invocation: Invocation, shell: str = argument("{bash|zsh|fish}", values=tuple(SCRIPTS))
 ) -> None:
     """Write a completion script for SHELL.
 
@@ -116,7 +116,7 @@ def completion(
         scuttled completion fish > ~/.config/fish/completions/scuttled.fish
         mkdir -p ~/.zfunc && scuttled completion zsh > ~/.zfunc/_scuttled
     """
-    if settings.json:
+    if invocation.json:
         output.emit({"shell": shell, "script": SCRIPTS[shell]})
     else:
         output.write(SCRIPTS[shell])
@@ -125,7 +125,7 @@ def completion(
 # --- answers ---
 
 
-def complete(cli: click.Command, instruction: str, settings: Settings) -> int:
+def complete(cli: click.Command, instruction: str, invocation: Invocation) -> int:
     """Write the candidates for a shell. `instruction` names the shell, as in `bash_complete`."""
     from click.shell_completion import ShellComplete
 
@@ -142,7 +142,7 @@ def complete(cli: click.Command, instruction: str, settings: Settings) -> int:
         start = max((incomplete.rfind(char) + 1 for char in ":=" if char in breaks), default=0)
     name, equals, _ = incomplete.partition("=")
     option = name + equals if equals and name.startswith("-") else ""  # click leaves out --name=
-    finder = ShellComplete(cli, {"obj": settings}, "scuttled", "_SCUTTLED_COMPLETE")
+    finder = ShellComplete(cli, {"obj": invocation}, "scuttled", "_SCUTTLED_COMPLETE")
     for item in finder.get_completions(words[1:], incomplete):
         value = item.value if item.type == "file" else option + item.value
         help = " ".join((item.help or "").split())

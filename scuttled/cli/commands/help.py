@@ -14,7 +14,7 @@ from textwrap import wrap
 import click
 
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import COMMANDS, DECLARED, argument, command
 from scuttled.cli.manual import (
     README,
@@ -41,7 +41,8 @@ def _complete_topic(ctx: click.Context, param: click.Parameter, incomplete: str)
 
 @command("help", no_batch="run it on its own")
 def help(
-    settings: Settings, topic: tuple[str, ...] = argument("[TOPIC...]", complete=_complete_topic)
+    invocation: Invocation,
+    topic: tuple[str, ...] = argument("[TOPIC...]", complete=_complete_topic),
 ) -> None:
     """Show the documentation on TOPIC, or the help of a command.
 
@@ -59,7 +60,7 @@ def help(
     """
     pages = read_pages()
     if not topic or " ".join(topic) in SHELVES:
-        _show_index(settings, pages, *topic)
+        _show_index(invocation, pages, *topic)
         return
     name = topic_of(topic[0])
     if len(topic) == 1 and name in pages:
@@ -76,9 +77,9 @@ def help(
                 name, content = found[0][0].topic, _found_text(found)
             else:
                 raise
-    if settings.json:
+    if invocation.json:
         output.emit({"topic": name, "text": content})
-    elif settings.form == "table":
+    elif invocation.form == "table":
         _page(content)
     else:
         output.write(content)
@@ -105,7 +106,7 @@ def _found_text(found: list[tuple[Section, str]]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _show_index(settings: Settings, pages: Mapping[str, Page], only: str = "") -> None:
+def _show_index(invocation: Invocation, pages: Mapping[str, Page], only: str = "") -> None:
     """List the pages and commands, or `only` one shelf."""
     from scuttled.cli.cli import cli
 
@@ -117,7 +118,7 @@ def _show_index(settings: Settings, pages: Mapping[str, Page], only: str = "") -
         summary = subcommand.get_short_help_str(limit=80) if subcommand else ""
         rows.append(("command", name, summary, "commands"))
     rows = [row for row in rows if only in ("", row[3])]
-    if settings.form == "table":
+    if invocation.form == "table":
         tables = [
             output.table([shelf.upper(), ""], [row[1:3] for row in group], columns=output.width())
             for shelf, group in groupby(rows, lambda row: row[3])
@@ -125,7 +126,7 @@ def _show_index(settings: Settings, pages: Mapping[str, Page], only: str = "") -
         _page("\n".join(["scuttled help TOPIC shows a page; other words are searched.\n", *tables]))
     else:
         records = [dict(zip(("kind", "name", "title", "shelf"), row, strict=True)) for row in rows]
-        settings.show(records, {}, "kind name title shelf")
+        invocation.show(records, {}, "kind name title shelf")
 
 
 def _page(text: str) -> None:

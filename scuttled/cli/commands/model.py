@@ -4,7 +4,7 @@ from typing import Any
 
 from scuttled.api.rows import DATA_TYPES
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import argument, command, lifetime, option
 from scuttled.cli.undo_offer import undo_offer, warn_if_final
 from scuttled.errors import Refused
@@ -23,15 +23,15 @@ def model() -> None:
 
 
 @command("model ls")
-def ls(settings: Settings) -> None:
+def ls(invocation: Invocation) -> None:
     """List the models. In a pipe: lines of NAME TYPE KEYS TOMBSTONES BYTES.
 
     Examples:
         scuttled model ls
         scuttled model ls -j
     """
-    settings.show(
-        sorted(settings.request("model_list")["models"], key=lambda model: str(model["name"])),
+    invocation.show(
+        sorted(invocation.request("model_list")["models"], key=lambda model: str(model["name"])),
         {
             "NAME": "name",
             "TYPE": "type",
@@ -45,7 +45,7 @@ def ls(settings: Settings) -> None:
 
 @command("model create")
 def create(
-    settings: Settings,
+    invocation: Invocation,
     name: str = argument("NAME"),
     kind: str = option(
         "--type T", "Data type, such as map [map].", default="map", complete=DATA_TYPES
@@ -64,17 +64,17 @@ def create(
     """
     times_s = {"ttl_ms": ttl, "keep_ms": keep}
     options = {name: int(time_s * 1000) for name, time_s in times_s.items() if time_s}
-    fields: dict[str, Any] = {"model": name, "type": kind, **options, **settings.ready_fields}
-    answer = settings.request("model_create", **fields)
+    fields: dict[str, Any] = {"model": name, "type": kind, **options, **invocation.ready_fields}
+    answer = invocation.request("model_create", **fields)
     if warning := answer.get("warning"):
         output.say(f"scuttled: {warning}")
     is_new = answer["created"]
     message = f"{kind} {name} {'created' if is_new else 'already exists'}"
-    settings.done(message, model=name, type=kind, created=is_new)
+    invocation.done(message, model=name, type=kind, created=is_new)
 
 
 @command("model info")
-def info(settings: Settings, name: str | None = argument("[NAME]", complete="models")) -> None:
+def info(invocation: Invocation, name: str | None = argument("[NAME]", complete="models")) -> None:
     """Show size, log and operations of model NAME.
 
     The operations are those of `scuttled call`.
@@ -83,14 +83,14 @@ def info(settings: Settings, name: str | None = argument("[NAME]", complete="mod
         scuttled model info
         scuttled model info default -j
     """
-    details = settings.request("model_info", model=name or settings.model)
-    if settings.json:
+    details = invocation.request("model_info", model=name or invocation.model)
+    if invocation.json:
         output.emit(details)
         return
-    facts = info_facts(details, for_people=settings.form == "table")
+    facts = info_facts(details, for_people=invocation.form == "table")
     width = max(len(name) for name, _ in facts)
     for fact in facts:
-        settings.show_one(f"{fact[0]:<{width}}  {fact[1]}", fact, {})
+        invocation.show_one(f"{fact[0]:<{width}}  {fact[1]}", fact, {})
 
 
 def info_facts(model: dict[str, Any], *, for_people: bool) -> list[tuple[str, Any]]:
@@ -112,7 +112,7 @@ def info_facts(model: dict[str, Any], *, for_people: bool) -> list[tuple[str, An
 
 @command("model drop")
 def drop(
-    settings: Settings,
+    invocation: Invocation,
     name: str = argument("NAME", complete="models"),
     kind: str | None = option("--type T", "Only if it has this type.", complete=DATA_TYPES),
     yes: bool = option("--yes", "Do not ask."),
@@ -128,10 +128,10 @@ def drop(
     Examples:
         scuttled model create scratch --type map && scuttled model drop scratch --yes
     """
-    settings.check_can_ask(f"drop model {name}", yes=yes)
-    with settings.connect() as client:
+    invocation.check_can_ask(f"drop model {name}", yes=yes)
+    with invocation.connect() as client:
         if all(row["name"] != name for row in client.request("model_list")["models"]):
-            settings.await_state(client)  # the cluster may have it
+            invocation.await_state(client)  # the cluster may have it
         data_type = client.request("model_info", model=name)["type"]
     if kind is not None and kind != data_type:  # earlier daemons do not check it
         raise Refused(
@@ -139,13 +139,13 @@ def drop(
         )
     if data_type == "counter":
         message = "a drop does not reset a counter that is in use: add its negated sum instead"
-        settings.say(f"scuttled: {message}")
+        invocation.note(f"{message}")
     if not yes:
-        warn_if_final(settings, name)
-    settings.confirm(f"drop {data_type} {name} and all its data, on all nodes", yes=yes)
-    offer = undo_offer(settings, name, [], "missing")
-    count = settings.request("model_drop", model=name, type=kind)["count"]
+        warn_if_final(invocation, name)
+    invocation.confirm(f"drop {data_type} {name} and all its data, on all nodes", yes=yes)
+    offer = undo_offer(invocation, name, [], "missing")
+    count = invocation.request("model_drop", model=name, type=kind)["count"]
     message = f"dropped model {name} with {counted(count)}; it was {a_model(data_type)}"
-    settings.done(message, model=name, type=data_type, count=count)
+    invocation.done(message, model=name, type=data_type, count=count)
     if offer and count:
-        settings.say(offer)
+        invocation.say(offer)

@@ -2,14 +2,14 @@
 
 from scuttled.cli import output
 from scuttled.cli.commands.joining import invite_command
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import argument, command, option
 from scuttled.errors import UsageError
 from scuttled.util.units import format_names
 
 
 @command("forget", dashes=1)
-def forget(settings: Settings, node: str = argument("NODE", complete="members")) -> None:
+def forget(invocation: Invocation, node: str = argument("NODE", complete="members")) -> None:
     """Remove a dead NODE from the members; it may return.
 
     NODE is a name, an id or the beginning of one. Deletions no longer wait for it. Fails with 1
@@ -21,16 +21,16 @@ def forget(settings: Settings, node: str = argument("NODE", complete="members"))
         scuttled members                  # who is silent
         scuttled forget db7 || echo 'no such member, or it is still there'
     """
-    member = settings.request("forget", node=node)
+    member = invocation.request("forget", node=node)
     message = f"{member['name'] or member['node']} is forgotten"
-    settings.done(message, **member)
+    invocation.done(message, **member)
     if warning := member.get("warning"):
         output.say(f"scuttled: warning: {warning}")
 
 
 @command("expel", dashes=1)
 def expel(
-    settings: Settings,
+    invocation: Invocation,
     node: str = argument("NODE", complete="members"),
     keep: bool = option("--keep-certificate", "Ban only its key; its certificate stays valid."),
     ban: bool = option("--ban-certificate", "Ban its certificate even if other machines use it."),
@@ -50,7 +50,7 @@ def expel(
     """
     if keep and ban:
         raise UsageError("--keep-certificate cannot be used together with --ban-certificate")
-    with settings.connect() as client:
+    with invocation.connect() as client:
         if keep:
             # An older daemon would ignore the choice, and ban the certificate. It fails here.
             try:
@@ -61,29 +61,29 @@ def expel(
         certificate = "keep" if keep else "ban" if ban else ""
         member = client.request("expel", node=node, certificate=certificate)
     name = member["name"]
-    settings.done(f"{name} ({member['node']}) is expelled", **member)
+    invocation.done(f"{name} ({member['node']}) is expelled", **member)
     if member["let_in"]:
-        settings.say(f"nodes that it admitted stay members: {', '.join(member['let_in'])}")
+        invocation.say(f"nodes that it admitted stay members: {', '.join(member['let_in'])}")
 
     # Report the ways by which it can still get in. An older daemon does not tell.
     sharers = format_names(member.get("shared_with", []))
     if member.get("certificate") == "kept":
         users = f", for {sharers}" if sharers else ""
-        settings.say(f"its certificate stays valid{users}: anyone who has a copy can join")
+        invocation.say(f"its certificate stays valid{users}: anyone who has a copy can join")
     elif sharers:
-        settings.say(f"locked out until they have a certificate with a new key: {sharers}")
+        invocation.say(f"locked out until they have a certificate with a new key: {sharers}")
     for invitation in member.get("invitations", ()):
-        settings.advise(
+        invocation.advise(
             f"{name} can join again with invitation {invitation}, which is still open",
-            invite_command(settings, "--withdraw", invitation),
+            invite_command(invocation, "--withdraw", invitation),
         )
     for inviter in member.get("invited_by", ()):
-        settings.advise(
+        invocation.advise(
             f"{name} can join again if its invitation from {inviter} is still open",
             f"on {inviter}: scuttled invite --list",
         )
     if absent := format_names(member.get("absent", [])):
-        settings.advise(
+        invocation.advise(
             f"not up, and so not informed yet: {absent}; keep {name} away until they are back",
             "scuttled help expel a machine",
         )

@@ -10,14 +10,14 @@ dials them every 30 to 60 s, until it is restarted. `status` lists the last 20 c
 
 import time
 
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import command, option
 from scuttled.util.units import format_duration
 
 
 @command("restamp")
 def restamp(
-    settings: Settings,
+    invocation: Invocation,
     dry_run: bool = option("--dry-run", "Only show what would change."),
     yes: bool = option("--yes", "Do not ask."),
 ) -> None:
@@ -32,16 +32,16 @@ def restamp(
         scuttled restamp --dry-run
         scuttled restamp --yes
     """
-    plan = settings.request("restamp", dry_run=True)
+    plan = invocation.request("restamp", dry_run=True)
     if not plan["ahead_ms"]:
-        settings.say("nothing to restamp: no update is from the future")
+        invocation.say("nothing to restamp: no update is from the future")
         return
     columns = "model own others discarded keys"
-    settings.show(plan["models"], {name.upper(): name for name in columns.split()}, columns)
+    invocation.show(plan["models"], {name.upper(): name for name in columns.split()}, columns)
     if not dry_run:
         now = time.strftime("%Y-%m-%d %H:%M %Z", time.localtime(plan["wall_ms"] / 1000))
         ahead = format_duration(plan["ahead_ms"] / 1000)
-        settings.check_can_ask("restamp", yes=yes)
-        settings.confirm(f"if it is {now}, these are up to {ahead} ahead; restamp them", yes=yes)
-        settings.request("restamp")
-        settings.say("restamped")
+        invocation.check_can_ask("restamp", yes=yes)
+        invocation.confirm(f"if it is {now}, these are up to {ahead} ahead; restamp them", yes=yes)
+        invocation.request("restamp")
+        invocation.say("restamped")

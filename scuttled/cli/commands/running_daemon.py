@@ -8,7 +8,7 @@ from scuttled.api.limits import SKEW_MS
 from scuttled.api.status import PeerRow, ProblemRow, StatusFields
 from scuttled.cli import output
 from scuttled.cli.commands.cluster import merged, show_peers
-from scuttled.cli.context import Settings, with_program_path
+from scuttled.cli.context import Invocation, with_program_path
 from scuttled.cli.declaration import command, option
 from scuttled.errors import Exit, NotPermitted, Refused, TimedOut, Unavailable
 from scuttled.util.address import is_loopback
@@ -23,7 +23,7 @@ _LEAVE_MARGIN_S = 15.0  # for the daemon to end its rules, and to count what is 
 
 @command("status")
 def status(
-    settings: Settings, check: bool = option("--check", "Exit with 1 if something is wrong.")
+    invocation: Invocation, check: bool = option("--check", "Exit with 1 if something is wrong.")
 ) -> None:
     """Show problems, node, links, rates and storage.
 
@@ -36,29 +36,29 @@ def status(
         scuttled status --check -q || echo degraded
         scuttled status -j
     """
-    answer = cast(StatusFields, settings.request("status"))
-    if settings.json:
+    answer = cast(StatusFields, invocation.request("status"))
+    if invocation.json:
         output.emit(answer)
-    elif settings.quiet:
+    elif invocation.quiet:
         pass
-    elif settings.form == "plain":
+    elif invocation.form == "plain":
         for name, value in answer.items():
             is_json = isinstance(value, dict | list | bool)  # stays JSON
             output.write(output.plain_line([name, dump_json(value) if is_json else value]))
     else:
         output.line(headline(answer))
-        _write_rows(problem_rows(answer, settings.with_options))
+        _write_rows(problem_rows(answer, invocation.with_options))
         output.line(node_line(answer))
         _write_rows(detail_rows(answer))
         if answer["links"]:
             output.write("\n")
-            show_peers(settings, machine_rows(answer))
+            show_peers(invocation, machine_rows(answer))
         # Older daemons do not list the members that are not up.
         more = answer["members"] - answer["members_up"] - _ABSENT_MAX if "absent" in answer else 0
         if more > 0:
             output.line(f"and {more:,} more that are not up: scuttled members")
     if check and not answer["healthy"]:
-        if settings.quiet:
+        if invocation.quiet:
             raise Exit(Refused.code)
         summary = [answer["summary"]] if "summary" in answer else []  # older daemons have none
         # If a machine is silent, the summary has the same text as that problem.
@@ -238,7 +238,7 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
 
 
 @command("reload")
-def reload(settings: Settings) -> None:
+def reload(invocation: Invocation) -> None:
     """Reload the configuration, and apply what can change.
 
     Lists each setting that has changed: applied, or needs restart (then the exit code is 1). If the
@@ -250,10 +250,10 @@ def reload(settings: Settings) -> None:
         scuttled config check && scuttled reload
         scuttled reload || echo 'a restart is needed, or the file is bad'
     """
-    changes = settings.request("reload")["changes"]
+    changes = invocation.request("reload")["changes"]
     if changes:
         change = {"CHANGE": lambda change: f"{change['old']} -> {change['new']}"}
-        settings.show(
+        invocation.show(
             changes,
             {"SETTING": "setting", "RESULT": "result", **change},
             "setting result old new",
@@ -261,14 +261,14 @@ def reload(settings: Settings) -> None:
         )
         output.flush()
     else:
-        settings.done("nothing has changed", result="unchanged")
+        invocation.done("nothing has changed", result="unchanged")
     pending = [change["setting"] for change in changes if change["result"] == "needs restart"]
     if pending:
         raise Refused(f"not applied until the daemon restarts: {', '.join(pending)}")
 
 
 @command("leave")
-def leave(settings: Settings) -> None:
+def leave(invocation: Invocation) -> None:
     """Stop this daemon; it stays a member, with its data. Its peers are notified.
 
     First waits until a linked peer has the writes of this node, at most for --timeout (30s). If
@@ -278,17 +278,17 @@ def leave(settings: Settings) -> None:
     Examples:
         scuttled leave
     """
-    wait_s = settings.wait_s(_HAND_OVER_S)
+    wait_s = invocation.wait_s(_HAND_OVER_S)
     wait_ms = max(round(wait_s * 1000), 1)
-    with settings.connect() as client:
+    with invocation.connect() as client:
         left = client.request("leave", wait_s=wait_s + _LEAVE_MARGIN_S, wait_ms=wait_ms)
-    settings.done(f"notified {counted(left['peers'], 'peer')}; the daemon is stopping", **left)
+    invocation.done(f"notified {counted(left['peers'], 'peer')}; the daemon is stopping", **left)
     if warning := left.get("warning"):
         output.say(f"scuttled: warning: {warning}")
 
 
 @command("version")
-def version(settings: Settings) -> None:
+def version(invocation: Invocation) -> None:
     """Show the version of this program, and of a running daemon.
 
     Examples:
@@ -298,12 +298,12 @@ def version(settings: Settings) -> None:
     daemon: dict[str, Any] = {}
     reason = ""
     try:
-        with settings.connect() as client:
+        with invocation.connect() as client:
             daemon = client.hello()
     except (Unavailable, NotPermitted, TimedOut) as error:
         reason = error.message
     daemon_version = daemon.get("version")
-    if settings.json:
+    if invocation.json:
         import platform
 
         names = ("protocol", "node", "name", "cluster")
@@ -312,6 +312,6 @@ def version(settings: Settings) -> None:
         output.emit({"client": __version__, "python": python, "daemon": daemon_version, **details})
         return
     where = f"on {daemon.get('name') or daemon.get('node')}, cluster {daemon.get('cluster')}"
-    settings.show_one(f"client  {__version__}", ["client", __version__], {})
+    invocation.show_one(f"client  {__version__}", ["client", __version__], {})
     message = f"daemon  {daemon_version}  {where}" if daemon else f"daemon  {reason}"
-    settings.show_one(message, ["daemon", daemon_version], {})
+    invocation.show_one(message, ["daemon", daemon_version], {})

@@ -9,7 +9,7 @@ from typing import cast
 from scuttled.api.patterns import is_pattern, split_at_equals
 from scuttled.api.status import StatusFields
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import command, option
 from scuttled.client.client import TIMEOUT_S, Client
 from scuttled.errors import ScuttledError, TimedOut, Unavailable, UsageError
@@ -23,7 +23,7 @@ _GRACE_S = 1.0  # extra time for the daemon to report a timeout, and what is mis
 
 @command("wait")
 def wait(
-    settings: Settings,
+    invocation: Invocation,
     up: bool = option("--up", "Until the daemon answers."),
     peers: int | None = option("--peers N", "Until N peers are up.", range(1 << 63)),
     synced: bool = option("--synced", "Until all peers and members have the same data."),
@@ -54,7 +54,7 @@ def wait(
         conditions["synced"] = True
     if key is not None:
         name, value = split_at_equals(key)
-        conditions |= {"model": settings.model, "key": name}
+        conditions |= {"model": invocation.model, "key": name}
         pattern = key if value is None else key.removesuffix(f"={value}")
         if name and is_pattern(pattern):
             conditions["pattern"] = pattern
@@ -62,20 +62,24 @@ def wait(
             conditions["value"] = os.fsencode(value)
     if not (up or conditions or peers == 0):
         raise UsageError("missing condition (--up, --peers, --synced or --key)")
-    limit_s = (settings.wait_s(0) or None) if conditions else settings.timeout_s
+    limit_s = (invocation.wait_s(0) or None) if conditions else invocation.timeout_s
     try:
-        _wait_with_retries(settings, conditions, limit_s, awaits_daemon=up)
+        _wait_with_retries(invocation, conditions, limit_s, awaits_daemon=up)
     except TimedOut as error:
         if limit_s is None:
             raise  # the daemon is there but hangs
         message = f"timed out after {format_duration(limit_s)}: {error.message}"
         raise TimedOut(message, hint=error.hint) from None
-    if settings.json:
+    if invocation.json:
         output.emit({"ok": True})
 
 
 def _wait_with_retries(
-    settings: Settings, conditions: dict[str, object], limit_s: float | None, *, awaits_daemon: bool
+    invocation: Invocation,
+    conditions: dict[str, object],
+    limit_s: float | None,
+    *,
+    awaits_daemon: bool,
 ) -> None:
     """Wait for the conditions, on as many connections as it takes.
 
@@ -86,12 +90,12 @@ def _wait_with_retries(
         may_retry = awaits_daemon  # also becomes True once the daemon has answered
         left_s = max(deadline - time.monotonic(), _RETRY_S)  # time for an answer, also at the end
         try:
-            with Client.connect(settings.paths(), min(left_s, limit_s or TIMEOUT_S)) as client:
+            with Client.connect(invocation.paths(), min(left_s, limit_s or TIMEOUT_S)) as client:
                 client.hello()
                 may_retry = True
-                if settings.verbose:
+                if invocation.verbose:
                     output.say(f"scuttled: connected to {client.path}")
-                if "synced" in conditions and not settings.quiet and output.stderr_is_tty():
+                if "synced" in conditions and not invocation.quiet and output.stderr_is_tty():
                     _show_transfers(client, deadline)
                 if conditions and limit_s is None:
                     client.request("wait", wait_s=None, **conditions)
@@ -109,7 +113,7 @@ def _wait_with_retries(
                 raise
             last_error = error
         if not awaits_daemon:
-            settings.say(f"scuttled: {last_error.message}: waiting for it to come back")
+            invocation.note(f"{last_error.message}: waiting for it to come back")
         awaits_daemon = True
         if time.monotonic() >= deadline:
             raise TimedOut(last_error.message)

@@ -8,7 +8,7 @@ from support.scripted_daemon import HANG_UP, NODE, error, ok
 
 from scuttled.cli import output
 from scuttled.cli.commands.bench import figures, show_figures
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 
 MODEL = f"bench-{NODE}"
 SELF = {"node": NODE, "name": "web1", "state": "self"}
@@ -102,7 +102,7 @@ def test_every_output_format_has_all_columns(capfdbinary):
         "here 7 1.000 7 - - - -",
     ]
     for form, expected in {"json": objects, "plain": plain, "table": table}.items():
-        show_figures(Settings({"SCUTTLED_OUTPUT": form}), 9, *rows)
+        show_figures(Invocation({"SCUTTLED_OUTPUT": form}), 9, *rows)
         shown = capfdbinary.readouterr().out.decode()
         if form == "table":
             shown = [" ".join(line.split()) for line in shown.splitlines()]

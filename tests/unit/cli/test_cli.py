@@ -9,7 +9,7 @@ import pytest
 from support.programs import run_program
 from support.scripted_daemon import ok
 
-from scuttled.cli.context import Settings, with_program_path
+from scuttled.cli.context import Invocation, with_program_path
 
 
 def test_without_a_daemon_the_error_lists_the_sockets_and_a_hint(scuttled, monkeypatch, tmp_path):
@@ -173,7 +173,7 @@ def test_a_command_ends_with_its_code_even_if_nothing_can_be_written(tmp_path):
 
 
 def test_hints_get_the_options_of_the_user_if_they_are_commands_for_a_daemon():
-    settings = Settings({})
+    settings = Invocation({})
     settings.socket = "/s"
     assert settings.with_options("scuttled ls") == "scuttled --socket /s ls"
     for hint in ("pip install scuttled", "scuttled --version", "scuttled ls --help"):

@@ -14,7 +14,7 @@ from support.scripted_daemon import MS, error, ok, rev
 
 from scuttled.cli import declaration
 from scuttled.cli.cli import cli, click_command, invoke
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import command, option, run_usual_form
 from scuttled.errors import UsageError
 
@@ -110,9 +110,9 @@ def parse(monkeypatch):
     def run(words, *, usual):
         with suppress(UsageError):
             if usual:
-                run_usual_form(words, Settings({}))
+                run_usual_form(words, Invocation({}))
             else:
-                invoke(cli, list(words), Settings({}))
+                invoke(cli, list(words), Invocation({}))
         return calls.pop() if calls else None
 
     monkeypatch.setattr(declaration.Command, "run", record)
@@ -203,7 +203,7 @@ def test_a_group_is_a_function_without_parameters_and_a_command_may_have_more_op
         calls.append(options)
 
     for line in ("tool now", "tool run --at 5"):
-        assert run_usual_form(line.split(), Settings({})) == 0
+        assert run_usual_form(line.split(), Invocation({})) == 0
     assert calls == ["now", {"at": "5"}]
 
 

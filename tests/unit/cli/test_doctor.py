@@ -21,7 +21,7 @@ from scuttled.cli.commands.doctor import network_checks as network
 from scuttled.cli.commands.doctor.doctor import in_order
 from scuttled.cli.commands.doctor.machine_checks import CheckContext, Symptom, restart_hint
 from scuttled.cli.commands.doctor.network_checks import Attempt
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.config.settings import Config
 from scuttled.errors import NotPermitted, TimedOut, Unavailable
 
@@ -374,7 +374,7 @@ def test_a_user_without_a_daemon_checks_the_state_of_the_service(tmp_path, monke
     service, own = tmp_path / "service", tmp_path / ".local" / "state" / "scuttled"
     service.mkdir()
     monkeypatch.setattr(machine, "_SERVICE_STATE", str(service))
-    settings = Settings({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)})
+    settings = Invocation({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)})
     monkeypatch.setattr(settings, "paths", lambda: [f"{tmp_path}/scuttled/control.sock"])
     tmp_path.chmod(0o700)
     assert CheckContext.of(settings, "").config.data == service
@@ -399,7 +399,9 @@ def test_the_state_of_another_daemon_is_not_checked(tmp_path, monkeypatch):
         ({}, f"{tmp_path}/scuttled/control.sock", str(own)),
         ({}, system, str(tmp_path)),
     ):
-        settings = Settings({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path), **variables})
+        settings = Invocation(
+            {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path), **variables}
+        )
         settings.socket = option
         context = CheckContext.of(settings, "")
         assert context.data == data
@@ -427,7 +429,7 @@ def test_port_and_peers_of_another_daemon_are_not_checked(
         f'node.data = "{tmp_path}/d"\ncontrol.socket = "{tmp_path}/own"\n'
         'gossip.listen = "127.0.0.1:1"\ncluster.peers = ["db1"]'
     )
-    settings = Settings({"HOME": str(tmp_path), "SCUTTLED_CONFIG": str(file), **variables})
+    settings = Invocation({"HOME": str(tmp_path), "SCUTTLED_CONFIG": str(file), **variables})
     settings.socket = f"{tmp_path}/{name}"
     context = CheckContext.of(settings, "")
     found = [*network.listener(context), *network.peers(context)]

@@ -7,7 +7,7 @@ import click
 import pytest
 from support.examples import commands
 
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.client.client import socket_paths
 from scuttled.config.config import find_file, load
 from scuttled.config.settings import SETTINGS
@@ -65,7 +65,7 @@ def test_empty_arguments_are_rejected(scuttled):
 @pytest.mark.parametrize("value", BLANK)
 def test_an_empty_variable_is_ignored(value):
     names = ("MODEL", "OUTPUT", "TIMEOUT", "CONFIG")
-    settings = Settings({f"SCUTTLED_{name}": value for name in names})
+    settings = Invocation({f"SCUTTLED_{name}": value for name in names})
     assert (settings.model, settings.output, settings.timeout_s) == ("default", "auto", None)
     assert find_file({"SCUTTLED_CONFIG": value}, None) == find_file({}, None)
 

@@ -22,7 +22,7 @@ from scuttled.cli.commands.install.ledger import (
     sync_files,
 )
 from scuttled.cli.commands.install.manual_pages import commands_page, configuration_page
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import command, option
 from scuttled.client import last_start
 from scuttled.errors import CantCreate, Refused, UsageError
@@ -283,7 +283,7 @@ def start_service(user: bool, systemctl: Sequence[str]) -> None:
 
 @command("install")
 def install(
-    settings: Settings,
+    invocation: Invocation,
     user: bool = option("--user", "Install for this user only, in ~/.config and ~/.local."),
     prefix: str | None = option(
         "--prefix P", "Install below P [/usr/local]; with --user, the home."
@@ -306,7 +306,7 @@ def install(
         scuttled install --user --remove
     """
     root = Path(prefix).absolute().resolve() if prefix else None
-    layout = user_layout(root, settings.environ) if user else system_layout(root)
+    layout = user_layout(root, invocation.environ) if user else system_layout(root)
     ledger = layout.package_data / LEDGER
     systemctl = ["systemctl", "--user"] if user else ["systemctl"]
     # Whether the systemd of this machine or user reads these folders.
@@ -323,7 +323,7 @@ def install(
             state, path, reason = result
             fields = {"state": state, "path": str(path), "reason": reason}
             message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
-            settings.show_one(message, fields.values(), fields)
+            invocation.show_one(message, fields.values(), fields)
             shown.append(result)
         output.flush()
         return shown
@@ -331,20 +331,20 @@ def install(
     if remove:
         paths = [path for path in installed_paths(ledger, layout.roots) if path.exists()]
         units = [path.name.replace("@.", "@*.") for path in paths if path.parent == layout.units]
-        is_running = is_live and is_systemd_running(user, settings.environ)
+        is_running = is_live and is_systemd_running(user, invocation.environ)
         if units and is_running:
             run(*systemctl, "stop", *units, hint="" if user else "run it as root (sudo)")
         if show(map(remove_link, links_to(layout, units))) and is_live and not is_running:
-            settings.say(f"warning: nothing was stopped: {join(systemctl)} reaches no systemd")
+            invocation.say(f"warning: nothing was stopped: {join(systemctl)} reaches no systemd")
         if not show(sync_files({}, ledger, layout.roots)):
             folder = layout.package_data
-            settings.say(f"scuttled: nothing is installed there ({folder} lists no files)")
+            invocation.note(f"nothing is installed there ({folder} lists no files)")
         if units and is_running:
             run(*systemctl, "daemon-reload")
             # A failed unit would keep the machine "degraded". A pattern may match no unit.
             run(*systemctl, "reset-failed", *(f"{unit}*" for unit in units))
         # Commands must no longer offer to start the unit.
-        for socket in settings.paths() if user and is_live else ():
+        for socket in invocation.paths() if user and is_live else ():
             if last_start.serve_command([socket]) == join([*systemctl, "start", SERVICE]):
                 last_start.remember(socket, [])
         return
@@ -357,7 +357,7 @@ def install(
     for _, path, reason in show(sync_files(files(layout, executable), ledger, layout.roots)):
         if reason == CHANGED and path.suffix == ".socket" and path.is_file():
             if b"StopWhenUnneeded" not in path.read_bytes():
-                settings.say(
+                invocation.say(
                     f"warning: {path} would start a stopped daemon again: add "
                     "StopWhenUnneeded=yes to [Unit], and remove sockets.target from WantedBy="
                 )
@@ -365,10 +365,10 @@ def install(
     call = join(systemctl)
     if enable:
         start_service(user, systemctl)
-        settings.say("scuttled.service is running, and starts at each boot")
+        invocation.say("scuttled.service is running, and starts at each boot")
     elif root is None and links_to(layout, [SERVICE]):
-        settings.say(f"hint: {call} daemon-reload && {call} restart scuttled")
+        invocation.say(f"hint: {call} daemon-reload && {call} restart scuttled")
     elif root is None:
         start = f"{call} daemon-reload && {call} enable --now scuttled"
         start = f"{start} && loginctl enable-linger" if user else f"systemd-sysusers && {start}"
-        settings.say(f"hint: {start}")
+        invocation.say(f"hint: {start}")

@@ -33,11 +33,7 @@ from typing import IO
 from urllib.parse import quote
 
 from scuttled.cli import output
-from scuttled.cli.commands.render.shell_text import PATH_VARIABLE, PLACEHOLDER, with_path
-from scuttled.cli.context import Settings
-from scuttled.cli.files import open_atomically, writing
-from scuttled.cli.following import DeferredSignals
-from scuttled.cli.scripts import line_ends_note
+from scuttled.cli.context import Invocation
 from scuttled.errors import CantCreate, DataError, TimedOut, UsageError
 from scuttled.system.whole_file import (
     copy_permissions,
@@ -46,6 +42,10 @@ from scuttled.system.whole_file import (
     replacing,
     sync_folder,
 )
+from scuttled.tools.files import open_atomically, writing
+from scuttled.tools.render.shell_text import PATH_VARIABLE, PLACEHOLDER, with_path
+from scuttled.tools.scripts import line_ends_note
+from scuttled.tools.signals import DeferredSignals
 from scuttled.util.units import format_duration
 
 NEW_FILE_MODE = 0o644  # readable for programs that run as other users
@@ -63,7 +63,7 @@ class RenderedFile:
     """
 
     path: str
-    settings: Settings
+    invocation: Invocation
     signals: DeferredSignals
     mode: int | None = None  # None: the mode of the old file
     uid: int = -1  # -1: the owner of the old file
@@ -105,7 +105,7 @@ class RenderedFile:
                 message = (
                     "restored the old file, since the last run was interrupted during its check"
                 )
-                self.settings.say(f"scuttled: {path}: {message}")
+                self.invocation.note(f"{path}: {message}")
             old = self.read()
             if old == data and self._has_rights(path):
                 self._last_written = data
@@ -127,7 +127,7 @@ class RenderedFile:
             backup = replacement.accept(keeps_backup=was_edited or self.keeps_backup)
             if was_edited:
                 message = f"was edited by someone else; that version is in {backup}"
-                self.settings.say(f"scuttled: {path} {message}")
+                self.invocation.note(f"{path} {message}")
             self._last_written = data
             return True
 

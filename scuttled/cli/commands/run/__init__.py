@@ -1,1 +1,1 @@
-"""`scuttled run`, and its other end, `scuttled on --orders`. core/runs has their rules."""
+"""`scuttled run`, and its other end, `scuttled on --orders`. tools/runs has their rules."""

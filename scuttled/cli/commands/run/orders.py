@@ -15,12 +15,8 @@ from scuttled.api import runs
 from scuttled.api.json_form import revision
 from scuttled.api.rows import ChangeRow
 from scuttled.api.runs import MODEL, OUTPUT_BYTES_MAX, PROGRESS_S, Order, Report, State
-from scuttled.cli.commands.watch.handler import Handler
-from scuttled.cli.context import Settings
-from scuttled.cli.following import DeferredSignals, Outage
-from scuttled.cli.scripts import line_ends_note
+from scuttled.cli.context import Invocation
 from scuttled.client.client import Client
-from scuttled.core.runs.listener import Listener, Machine, Signers
 from scuttled.errors import (
     Exit,
     Refused,
@@ -30,6 +26,11 @@ from scuttled.errors import (
     UsageError,
 )
 from scuttled.system.output_tap import OutputTap
+from scuttled.tools.reconnecting import Attempts
+from scuttled.tools.runs.listener import Listener, Machine, Signers
+from scuttled.tools.scripts import line_ends_note
+from scuttled.tools.signals import DeferredSignals
+from scuttled.tools.watch.handler import Handler
 from scuttled.util.units import format_duration
 
 POLL_S = 5.0  # interval at which an idle listener checks its file of signers
@@ -41,20 +42,29 @@ class OrderFollower:
     """Takes the orders for some names, one at a time."""
 
     def __init__(
-        self, settings: Settings, names: Sequence[str], signers: str | None, options: dict[str, Any]
+        self,
+        invocation: Invocation,
+        names: Sequence[str],
+        signers: str | None,
+        options: dict[str, Any],
     ) -> None:
         """`signers` is the path of the file with their keys. `options` are those of `on`."""
-        if not (names and settings.argv):
+        if not (names and invocation.argv):
             raise UsageError("--orders needs a NAME, and -- CMD", hint="scuttled help runs")
         for name in names:
             runs.check_name(name)
-        self._settings = settings
+        self._invocation = invocation
         self._names = [*dict.fromkeys(names)]
         self._signers_path = signers
         self._options = options
         self._signals = DeferredSignals()
         self._handler = Handler(
-            settings, self._signals, f"on {' '.join(names)}", options["command_s"]
+            invocation,
+            self._signals,
+            invocation.argv,
+            f"on {' '.join(names)}",
+            options["command_s"],
+            invocation.emit_report,
         )
         self._limit = 1 if options["once"] else options["number"] or math.inf
         self._until = time.monotonic() + (
@@ -71,32 +81,28 @@ class OrderFollower:
     def follow(self, lock_path: str | None) -> None:
         """Take orders until the options or a signal end the command. Raises TimedOut, Exit."""
         if problem := self._signers()[1]:
-            self._settings.say(f"scuttled: {problem}")
-        outage = Outage(self._settings, self._signals)
+            self._invocation.note(f"{problem}")
+        reconnect = not self._options["no_reconnect"]
+        attempts = Attempts(self._invocation, self._signals, until=self._until, reconnect=reconnect)
         with (
             self._handler.alone(lock_path, self._until),
             self._signals.installed(),
-            self._settings.connect() as client,
+            self._invocation.connect() as client,
         ):
-            while True:
-                try:
-                    self._follow(client, outage)
-                    break
-                except ScuttledError as error:
-                    if self._options["no_reconnect"]:
-                        raise
-                    if isinstance(error, StorageError):  # the result must outlast a full disk
-                        error = TimedOut(error.message)
-                    if not outage.pause(error, self._until):
-                        break
+            for attempt in attempts:
+                with attempt:
+                    try:
+                        self._follow(client, attempt)
+                    except StorageError as error:  # the result must outlast a full disk
+                        raise TimedOut(error.message) if reconnect else error from None
         if not self._handled:
             raise TimedOut(f"no order in {format_duration(self._options['for_s'])}")
         if self._options["once"]:
             raise Exit(self._exit_code)
 
-    def _follow(self, client: Client, outage: Outage) -> None:
+    def _follow(self, client: Client, attempt: Attempts) -> None:
         self._publish(client)
-        outage.end()
+        attempt.has_reached_daemon()
         self._log(f"waiting for orders: {', '.join(self._names)}")
         patterns = [f"*/{self._machine.node}", f"*/{self._machine.node}/order"]
         stream = client.stream("watch", live=True, model=MODEL, patterns=patterns)
@@ -120,9 +126,7 @@ class OrderFollower:
         self._register(client)  # a reload may have changed the labels
         about = f"order {listener.name} from {found['name'] or revision(found['rev'])[0]}"
         if not listener.take(order, self._machine, self._signers()[0], int(time.time() * 1000)):
-            self._settings.say(
-                f"scuttled: {about} refused: {runs.REFUSALS[listener.report.refusal]}"
-            )
+            self._invocation.note(f"{about} refused: {runs.REFUSALS[listener.report.refusal]}")
             return False
 
         self._ordered_as[listener.name] = self._machine.node
@@ -139,7 +143,7 @@ class OrderFollower:
                 published_s = time.monotonic()
 
         row = ChangeRow("order", MODEL, listener.name, None, order.payload, found["rev"], "", "", 0)
-        variables = self._settings.variables_for_handler(MODEL, "orders")
+        variables = self._invocation.variables_for_handler(MODEL, "orders")
         with OutputTap(OUTPUT_BYTES_MAX) as tap:
             try:
                 self._publish(client)  # so that a later listener finds out about an interruption
@@ -147,7 +151,7 @@ class OrderFollower:
                     row, variables, output=tap.writer, meanwhile=meanwhile
                 )
                 if code and (code == TimedOut.code or not tap.text().strip()):
-                    tap.add_line(failure + line_ends_note(self._settings.argv))
+                    tap.add_line(failure + line_ends_note(self._invocation.argv))
             except ScuttledError as error:
                 code = _NOT_RUN
                 tap.add_line(f"not started: {error.message}")
@@ -162,8 +166,8 @@ class OrderFollower:
         return True
 
     def _log(self, message: str) -> None:
-        if not self._settings.json:  # the daemon would log that of a rule as a warning
-            self._settings.say(f"scuttled: {message}")
+        if not self._invocation.json:  # the daemon would log that of a rule as a warning
+            self._invocation.note(f"{message}")
 
     def _signers(self) -> tuple[Signers | None, str]:
         if self._signers_path is None:

@@ -10,11 +10,13 @@ from getpass import getpass
 from hashlib import sha256
 from importlib.util import find_spec
 
-from scuttled.cli import files, output
-from scuttled.cli.context import Settings
-from scuttled.core.runs.listener import Signers
+from scuttled.cli import output
+from scuttled.cli.context import Invocation
 from scuttled.errors import DataError, NoInput, ScuttledError, UsageError, not_installed
+from scuttled.tools import files
+from scuttled.tools.runs.listener import Signers
 from scuttled.util.printable import one_line
+from scuttled.util.text_encoding import decode_text
 
 try:
     from cryptography.exceptions import InvalidSignature, InvalidTag, UnsupportedAlgorithm
@@ -41,18 +43,18 @@ def _read_text(path: str) -> str:
     if len(content) > FILE_BYTES_MAX:
         raise DataError(f"{files.input_name(path)} is too large (maximum: {FILE_BYTES_MAX} bytes)")
     try:
-        return files.decode_text(content)
+        return decode_text(content)
     except DataError as error:
         raise DataError(f"{files.input_name(path)}: {error.message}") from None
 
 
-def read_private_key(source: str, settings: Settings) -> Callable[[bytes], bytes]:
+def read_private_key(source: str, invocation: Invocation) -> Callable[[bytes], bytes]:
     """Return a function that signs. `source` is a path, - or env:NAME. No error shows the key."""
     if "PRIVATE KEY" in source or source.startswith(_IN_BASE64):
         raise UsageError("--key takes a file, - or env:NAME, not the key itself")
     if not source.startswith(_FROM_VARIABLE):
         text = _read_text(source)
-    elif not (text := settings.environ.get(source.removeprefix(_FROM_VARIABLE), "")):
+    elif not (text := invocation.environ.get(source.removeprefix(_FROM_VARIABLE), "")):
         raise NoInput(f"the variable of --key {source:.80} is not set, or empty")
     name = files.input_name(source)
     if text.lstrip().startswith("ssh-"):
@@ -64,7 +66,7 @@ def read_private_key(source: str, settings: Settings) -> Callable[[bytes], bytes
     passphrase = None
     try:
         if body and _END in text and not b64decode(body).startswith(_UNENCRYPTED):
-            passphrase = _passphrase(name, settings)
+            passphrase = _passphrase(name, invocation)
             problem = "has another passphrase, or is damaged"
         key = load_ssh_private_key(f"{_BEGIN}\n{body}\n{_END}\n".encode(), passphrase)
     except (ValueError, TypeError, InvalidTag):
@@ -78,8 +80,8 @@ def read_private_key(source: str, settings: Settings) -> Callable[[bytes], bytes
     return key.sign
 
 
-def _passphrase(name: str, settings: Settings) -> bytes:
-    if passphrase := settings.environ.get(PASSPHRASE_VARIABLE):
+def _passphrase(name: str, invocation: Invocation) -> bytes:
+    if passphrase := invocation.environ.get(PASSPHRASE_VARIABLE):
         return os.fsencode(passphrase)
     if output.stderr_is_tty():
         with suppress(EOFError):

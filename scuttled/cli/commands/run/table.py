@@ -7,7 +7,7 @@ from time import monotonic
 
 from scuttled.api.runs import BAD, Result, State, last_line, tally
 from scuttled.cli import output
-from scuttled.cli.context import Settings
+from scuttled.cli.context import Invocation
 from scuttled.util.units import counted, format_duration
 
 LISTED_MAX = 20  # with more machines, those that need no attention are only counted
@@ -19,17 +19,17 @@ _STYLES = {State.OK: "32", State.UNKNOWN: "33", State.SKIPPED: "33", **dict.from
 class ResultTable:
     """The output of one `scuttled run`."""
 
-    def __init__(self, settings: Settings, name: str, run: str) -> None:
-        self._settings = settings
+    def __init__(self, invocation: Invocation, name: str, run: str) -> None:
+        self._invocation = invocation
         self._fields = {"name": name, "run": run}
-        self._is_live = output.is_tty() and settings.environ.get("TERM") != "dumb"
+        self._is_live = output.is_tty() and invocation.environ.get("TERM") != "dumb"
         self._drawn = ""  # the live table that is on the terminal
         self._began_s: dict[str, float] = {}  # when each node was first seen running
         self._written: dict[str, State] = {}  # the state in the last line about each node
 
     def update(self, results: Collection[Result]) -> None:
         """Show the state of a run that goes on."""
-        if self._settings.form != "table":
+        if self._invocation.form != "table":
             self._write_changes(results)
         elif self._is_live:
             results = [*map(self._with_time_so_far, results)]
@@ -54,16 +54,16 @@ class ResultTable:
 
     def finish(self, results: Collection[Result], verdict: str, *, lists_all: bool = False) -> None:
         """Show the final state, and a line that begins with `verdict`."""
-        settings, summary = self._settings, f"{verdict}: {tally(results)}"
-        if settings.form != "table":
+        invocation, summary = self._invocation, f"{verdict}: {tally(results)}"
+        if invocation.form != "table":
             self._write_changes(results)
             output.flush()
-            if not settings.json:
-                settings.say(summary)
+            if not invocation.json:
+                invocation.say(summary)
             return
         self.clear()
-        output.write(self._table(results, lists_all=lists_all or settings.verbose > 0))
-        for result in results if settings.verbose else ():
+        output.write(self._table(results, lists_all=lists_all or invocation.verbose > 0))
+        for result in results if invocation.verbose else ():
             for line in result.output.splitlines() if result.state in BAD else ():
                 output.line(f"{result.machine}: {line.expandtabs()}")
         for signer, count in Counter(each.signer for each in results if each.signer).items():
@@ -81,7 +81,7 @@ class ResultTable:
         for result in results:
             if self._written.get(result.node) is not result.state:
                 self._written[result.node] = result.state
-                if self._settings.json:
+                if self._invocation.json:
                     output.emit({**self._fields, **result._asdict()})
                 else:
                     output.write(output.plain_line(result, "-"))
@@ -94,11 +94,11 @@ class ResultTable:
         for result in results:
             state = f"{result.state} ({result.code})" if result.code else result.state
             time = format_duration(result.ms / 1000) if result.ms else ""
-            machine = self._settings.label(result.machine, result.node)
+            machine = self._invocation.label(result.machine, result.node)
             rows.append([machine, state, time, last_line(result.output)])
             styles[state] = _STYLES.get(result.state, "")
         if not rows:
             return ""
         header = ("MACHINE", "STATE", "TIME", "OUTPUT")
-        colors = styles if self._settings.colored else None
+        colors = styles if self._invocation.colored else None
         return output.table(header, rows, columns=output.width(), styles=colors)

@@ -1,5 +1,0 @@
-"""Commands on the fleet: `rollout` decides what to order next, `listener` which orders count.
-
-Both run in commands, not in the daemon, and exchange the ordinary keys of api/runs. If the one
-process with the rollout stops, the rollout stops, so no consensus is needed.
-"""
