@@ -4,10 +4,10 @@ See docs/reference/services.md.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self, TypedDict, get_origin
 
 from scuttled.api.rows import unexpected_row
 from scuttled.errors import UsageError
@@ -117,6 +117,47 @@ def normal_host(text: str) -> str:
     return normal_ip(text) or (name if re.fullmatch(_HOST_NAME, name) else "")
 
 
+class ServiceOptions(TypedDict, total=False):
+    """The options of an instance, as Python programs give them. A float is a time in seconds.
+
+    The keys of `[[service]]` and the parameters of HTTP are derived from these. Each option sets
+    the field of its name, with `_ms` for a time, in `Service`, or else one of `Check`.
+    """
+
+    http: str
+    check: str
+    address: str
+    tags: Sequence[str]
+    interval: float
+    fail_open: bool
+    https: str
+    headers: Mapping[str, str]
+    check_at: str
+    check_timeout: float
+    successes: int
+    failures: int
+    meta: Mapping[str, str]
+
+
+OPTION_KINDS: dict[str, Any] = {
+    name: get_origin(kind) or kind for name, kind in ServiceOptions.__annotations__.items()
+}
+
+
+def option_fields(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that some options set. Their values are hashable."""
+    fields = {}
+    for name, value in options.items():
+        kind = OPTION_KINDS[name]
+        if kind is float:
+            fields[f"{name}_ms"] = round(value * 1000)
+        elif kind is Mapping:
+            fields[name] = tuple(dict(value).items())
+        else:
+            fields[name] = tuple(value) if kind is Sequence else value
+    return fields
+
+
 class Service(NamedTuple):
     """An instance as it is registered."""
 
@@ -130,6 +171,12 @@ class Service(NamedTuple):
     check_timeout_ms: int = 0  # 0 for the default: see `timeout_ms`
     successes: int = 0  # in a row, to pass; 0 for one at the start, and IN_A_ROW after failing
     failures: int = IN_A_ROW  # in a row, to fail
+
+    @classmethod
+    def of(cls, name: str, port: int, options: Mapping[str, Any]) -> Self:
+        """Return the instance that some `ServiceOptions` describe, without checking it."""
+        fields = option_fields(options)
+        return cls(name, port, **{key: fields[key] for key in fields.keys() & cls._fields})
 
     @property
     def key(self) -> LocalKey:

@@ -16,10 +16,17 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from threading import Thread
-from typing import Self, TypedDict, Unpack
+from typing import Self, Unpack
 
 from scuttled.api.protocol import Fields
-from scuttled.api.services import IN_A_ROW, INTERVAL_MS, WHY_CHARS_MAX, Service, State
+from scuttled.api.services import (
+    IN_A_ROW,
+    OPTION_KINDS,
+    WHY_CHARS_MAX,
+    Service,
+    ServiceOptions,
+    State,
+)
 from scuttled.client.connection import BlockingConnection, connect, unreachable
 from scuttled.errors import ScuttledError, TimedOut, Unavailable, UsageError
 from scuttled.system.children import Guard
@@ -34,30 +41,17 @@ REFUSED_S = 2.0  # between attempts after a refusal
 UNREGISTERED = "unregistered"  # the state while no daemon has the instance
 
 
-class Options(TypedDict, total=False):
+class Options(ServiceOptions, total=False):
     """The options of `scuttled register`, as keywords. Times are in seconds."""
 
-    http: str
-    check: str
-    address: str
-    tags: Sequence[str]
-    interval: float
-    fail_open: bool
     drain: float
-    https: str
-    headers: Mapping[str, str]
-    check_at: str
-    check_timeout: float
-    successes: int
-    failures: int
-    meta: Mapping[str, str]
 
 
-_KINDS: dict[tuple[str, ...], tuple[type, str]] = {
-    ("address", "http", "https", "check", "check_at"): (str, "a string"),
-    ("headers", "meta"): (Mapping, "a dict of strings"),
-    ("successes", "failures"): (int, "a whole number"),
-    ("fail_open",): (bool, "True or False"),
+_EXPECTED = {
+    str: "a string",
+    Mapping: "a dict of strings",
+    int: "a whole number",
+    bool: "True or False",
 }
 
 
@@ -66,34 +60,19 @@ def _read_options(name: str, port: int, options: Options) -> tuple[Service, Chec
     if unknown := options.keys() - Options.__optional_keys__:
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     for word, value in options.items():
-        for words, (kind, expected) in _KINDS.items():
-            if word in words and not isinstance(value, kind):
-                raise UsageError(f"invalid {word} {value!r:.80}: expected {expected}")
-        if word in ("interval", "drain", "check_timeout"):
+        kind = OPTION_KINDS.get(word, float)
+        if kind is float:
             if not (isinstance(value, int | float) and 0 <= value <= SECONDS_MAX):
                 raise UsageError(f"invalid {word} {value!r:.40}: expected a number of seconds")
-    if isinstance(tags := options.get("tags", ()), str):
-        raise UsageError(f"invalid tags {tags!r:.80}: expected a list, as [{tags!r:.80}]")
-    service = Service(
-        name,
-        port,
-        options.get("address", ""),
-        tuple(tags),
-        round(options.get("interval", INTERVAL_MS / 1000) * 1000),
-        options.get("fail_open", False),
-        tuple(options.get("meta", {}).items()),
-        round(options.get("check_timeout", 0) * 1000),
-        options.get("successes", 0),
-        options.get("failures", IN_A_ROW),
-    )
+        elif kind is Sequence:
+            if isinstance(value, str):
+                shown = f"{value!r:.80}"
+                raise UsageError(f"invalid {word} {shown}: expected a list, as [{shown}]")
+        elif not isinstance(value, kind):
+            raise UsageError(f"invalid {word} {value!r:.80}: expected {_EXPECTED[kind]}")
+    given = {word: value for word, value in options.items() if word in OPTION_KINDS}
+    service, check = Service.of(name, port, given), Check.of(given)
     service.check()
-    check = Check(
-        options.get("http", ""),
-        options.get("check", ""),
-        options.get("https", ""),
-        tuple(options.get("headers", {}).items()),
-        options.get("check_at", ""),
-    )
     check.validate()
     return service, check
 

@@ -18,8 +18,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from threading import Thread
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar
 
+from scuttled.api.services import option_fields
 from scuttled.errors import ConfigError, UsageError
 from scuttled.system.children import DEVNULL, PIPE, POLL_S, STDOUT, Child, Guard
 from scuttled.util.address import Address, is_ip, parse_address
@@ -91,6 +92,13 @@ class Check(NamedTuple):
     https: str = ""  # like `http`, over TLS; the certificate is not verified
     headers: tuple[tuple[str, str], ...] = ()  # of the request: names and values
     at: str = ""  # HOST or HOST:PORT to check in place of the listed address, which NAT hides
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> Self:
+        """Return the check that some `ServiceOptions` describe, without validating it."""
+        names = {"check": "command", "check_at": "at"}
+        fields = {names.get(name, name): value for name, value in option_fields(options).items()}
+        return cls(**{key: fields[key] for key in fields.keys() & cls._fields})
 
     def validate(self) -> None:
         """Raise UsageError if this is not a valid check."""

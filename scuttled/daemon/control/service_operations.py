@@ -68,8 +68,8 @@ def register(
     server reads `with_process`."""
     node, daemon, now = context
     service = Service(
-        name, port, address, tuple(tags), interval_ms, fail_open,
-        meta, check_timeout_ms, successes, failures,
+        name, port, address=address, tags=tuple(tags), interval_ms=interval_ms, fail_open=fail_open,
+        meta=meta, check_timeout_ms=check_timeout_ms, successes=successes, failures=failures,
     )  # fmt: skip
     is_elsewhere = bool(network) and network_id() not in (0, network)
     host = node.registrations.nearest_host(addresses[:ADDRESSES_MAX]) if is_elsewhere else ""
