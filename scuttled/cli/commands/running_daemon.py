@@ -158,14 +158,7 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
     """Yield the labels and texts between the line of the node and the table of links."""
     process = f"up {format_duration(status['uptime_s'])}  pid {status['pid']}"
     yield "node", f"{process}  scuttled {status['version']}  cluster {status['cluster']}"
-    listen = status["listen"] or "-"
-    if status["advertise"] not in ("", listen):
-        listen += f" as {status['advertise']}"
-    elif "seen_as" in status and not status["advertise"] and status["peers_up"]:
-        # Peers on this machine confirm no address, even those that have dialled it.
-        if not status["seen_as"] or not all(map(is_loopback, status["seen_as"])):
-            listen += " (no peer is known to reach it)"
-    yield "listen", listen
+    yield "listen", _listen_text(status)
     if dns := status.get("dns"):
         yield "dns", " ".join(dns)
     yield "control", status["control"]
@@ -195,7 +188,33 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
     updates = f"in {counted(status['updates_in'], 'update')} ({received})"
     yield "total", f"{updates}  out {counted(status['updates_out'], 'update')} ({sent})"
 
-    # The limits of flow control and their reasons, or one line if there is no limit.
+    yield from _flow_rows(status)
+
+    if status["data"]:
+        storage = status["storage"]
+        message = f"{status['data']}  {format_bytes(storage['bytes'] or 0)}  sync {status['sync']}"
+        message += f"  unsaved {storage['unsaved']:,}"
+        if fault := storage.get("failing"):
+            message += f"  failing: {fault}"
+        yield "storage", message
+    else:
+        yield "storage", "memory only: everything is lost when the daemon stops"
+    yield from _incident_rows(status)
+
+
+def _listen_text(status: StatusFields) -> str:
+    listen = status["listen"] or "-"
+    if status["advertise"] not in ("", listen):
+        listen += f" as {status['advertise']}"
+    elif "seen_as" in status and not status["advertise"] and status["peers_up"]:
+        # Peers on this machine confirm no address, even those that have dialled it.
+        if not status["seen_as"] or not all(map(is_loopback, status["seen_as"])):
+            listen += " (no peer is known to reach it)"
+    return listen
+
+
+def _flow_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
+    """Yield the limits of flow control and their reasons, or one line if there is no limit."""
     flows = status.get("flow", [])
     limited = [flow for flow in flows if flow["allowed_per_s"] is not None]
     for flow in limited:
@@ -207,15 +226,9 @@ def detail_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
         total = sum(flow["wanted_per_s"] for flow in flows)
         yield "flow", f"writers want {total:,.1f} updates/s, no limit"
 
-    if status["data"]:
-        storage = status["storage"]
-        message = f"{status['data']}  {format_bytes(storage['bytes'] or 0)}  sync {status['sync']}"
-        message += f"  unsaved {storage['unsaved']:,}"
-        if fault := storage.get("failing"):
-            message += f"  failing: {fault}"
-        yield "storage", message
-    else:
-        yield "storage", "memory only: everything is lost when the daemon stops"
+
+def _incident_rows(status: StatusFields) -> Iterator[tuple[str, str]]:
+    """Yield the rows that a daemon has only if something unusual has happened."""
     if abs(status["skew_ms"] or 0) >= SKEW_MS or status["future"]:
         skew = format_duration(abs(status["skew_ms"] or 0) / 1000)
         refused = f"{counted(status['future'], 'update')} from the future rejected"

@@ -174,13 +174,7 @@ def peers(context: CheckContext) -> Iterator[Symptom]:
         if "peers" in context.unknown:
             texts = []
             yield context.not_checked("peers", "the list of peers", "SCUTTLED_PEERS=HOST")
-        saved: list[str] = []
-        with suppress(ScuttledError):
-            saved = read_peers(context.config.data) if context.config and context.data else []
-        for text in saved:
-            with suppress(ScuttledError):  # people may edit the file; a daemon ignores such lines
-                parse_address(text)
-                texts.append(text)
+        texts += _saved_peers(context)
 
     dialled = dial_all(dict.fromkeys(texts[:PEERS_MAX]))
     unresolved = [text for text, attempt in dialled.items() if attempt.outcome == "unnamed"]
@@ -189,6 +183,19 @@ def peers(context: CheckContext) -> Iterator[Symptom]:
     for text, attempt in dialled.items():
         if attempt.outcome != "unnamed":
             yield diagnose_peer(text, attempt, unlinked.get(text))
+
+
+def _saved_peers(context: CheckContext) -> list[str]:
+    texts = []
+    saved: list[str] = []
+    with suppress(ScuttledError):
+        saved = read_peers(context.config.data) if context.config and context.data else []
+    for text in saved:
+        with suppress(ScuttledError):  # people may edit the file; a daemon ignores such lines
+            parse_address(text)
+            texts.append(text)
+
+    return texts
 
 
 def diagnose_peer(text: str, attempt: Attempt, row: PeerRow | None = None) -> Symptom:

@@ -307,8 +307,6 @@ def install(
     """
     root = Path(prefix).absolute().resolve() if prefix else None
     layout = user_layout(root, invocation.environ) if user else system_layout(root)
-    ledger = layout.package_data / LEDGER
-    systemctl = ["systemctl", "--user"] if user else ["systemctl"]
     # Whether the systemd of this machine or user reads these folders.
     is_live = root is None or (not user and layout.enabled == system_layout(None).enabled)
     if enable and remove:
@@ -316,37 +314,8 @@ def install(
     if enable and not is_live:
         raise UsageError(f"--enable cannot be used with --prefix: systemd does not read {root}")
 
-    def show(results: Iterable[FileResult]) -> list[FileResult]:
-        """Report each file at once, so that an error follows the list of finished files."""
-        shown = []
-        for result in results:
-            state, path, reason = result
-            fields = {"state": state, "path": str(path), "reason": reason}
-            message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
-            invocation.show_one(message, fields.values(), fields)
-            shown.append(result)
-        output.flush()
-        return shown
-
     if remove:
-        paths = [path for path in installed_paths(ledger, layout.roots) if path.exists()]
-        units = [path.name.replace("@.", "@*.") for path in paths if path.parent == layout.units]
-        is_running = is_live and is_systemd_running(user, invocation.environ)
-        if units and is_running:
-            run(*systemctl, "stop", *units, hint="" if user else "run it as root (sudo)")
-        if show(map(remove_link, links_to(layout, units))) and is_live and not is_running:
-            invocation.say(f"warning: nothing was stopped: {join(systemctl)} reaches no systemd")
-        if not show(sync_files({}, ledger, layout.roots)):
-            folder = layout.package_data
-            invocation.note(f"nothing is installed there ({folder} lists no files)")
-        if units and is_running:
-            run(*systemctl, "daemon-reload")
-            # A failed unit would keep the machine "degraded". A pattern may match no unit.
-            run(*systemctl, "reset-failed", *(f"{unit}*" for unit in units))
-        # Commands must no longer offer to start the unit.
-        for socket in invocation.paths() if user and is_live else ():
-            if last_start.serve_command([socket]) == join([*systemctl, "start", SERVICE]):
-                last_start.remember(socket, [])
+        _remove(invocation, layout, user=user, is_live=is_live)
         return
 
     executable = called_program()
@@ -354,21 +323,66 @@ def install(
         if not user:
             check_accessible(executable)
         check_not_cached(executable)
-    for _, path, reason in show(sync_files(files(layout, executable), ledger, layout.roots)):
+    results = sync_files(files(layout, executable), layout.package_data / LEDGER, layout.roots)
+    for _, path, reason in _show(invocation, results):
         if reason == CHANGED and path.suffix == ".socket" and path.is_file():
             if b"StopWhenUnneeded" not in path.read_bytes():
                 invocation.say(
                     f"warning: {path} would start a stopped daemon again: add "
                     "StopWhenUnneeded=yes to [Unit], and remove sockets.target from WantedBy="
                 )
-    show(release_sockets(layout))
-    call = join(systemctl)
+    _show(invocation, release_sockets(layout))
     if enable:
-        start_service(user, systemctl)
+        start_service(user, _systemctl(user=user))
         invocation.say("scuttled.service is running, and starts at each boot")
-    elif root is None and links_to(layout, [SERVICE]):
-        invocation.say(f"hint: {call} daemon-reload && {call} restart scuttled")
     elif root is None:
-        start = f"{call} daemon-reload && {call} enable --now scuttled"
-        start = f"{start} && loginctl enable-linger" if user else f"systemd-sysusers && {start}"
-        invocation.say(f"hint: {start}")
+        invocation.say(f"hint: {_start_hint(layout, user=user)}")
+
+
+def _start_hint(layout: Layout, *, user: bool) -> str:
+    call = join(_systemctl(user=user))
+    if links_to(layout, [SERVICE]):
+        return f"{call} daemon-reload && {call} restart scuttled"
+    start = f"{call} daemon-reload && {call} enable --now scuttled"
+    return f"{start} && loginctl enable-linger" if user else f"systemd-sysusers && {start}"
+
+
+def _remove(invocation: Invocation, layout: Layout, *, user: bool, is_live: bool) -> None:
+    """Stop and disable the units, and remove the files that nobody has changed."""
+    ledger, systemctl = layout.package_data / LEDGER, _systemctl(user=user)
+    paths = [path for path in installed_paths(ledger, layout.roots) if path.exists()]
+    units = [path.name.replace("@.", "@*.") for path in paths if path.parent == layout.units]
+    is_running = is_live and is_systemd_running(user, invocation.environ)
+    if units and is_running:
+        run(*systemctl, "stop", *units, hint="" if user else "run it as root (sudo)")
+    unlinked = _show(invocation, map(remove_link, links_to(layout, units)))
+    if unlinked and is_live and not is_running:
+        invocation.say(f"warning: nothing was stopped: {join(systemctl)} reaches no systemd")
+    if not _show(invocation, sync_files({}, ledger, layout.roots)):
+        folder = layout.package_data
+        invocation.note(f"nothing is installed there ({folder} lists no files)")
+    if units and is_running:
+        run(*systemctl, "daemon-reload")
+        # A failed unit would keep the machine "degraded". A pattern may match no unit.
+        run(*systemctl, "reset-failed", *(f"{unit}*" for unit in units))
+    # Commands must no longer offer to start the unit.
+    for socket in invocation.paths() if user and is_live else ():
+        if last_start.serve_command([socket]) == join([*systemctl, "start", SERVICE]):
+            last_start.remember(socket, [])
+
+
+def _systemctl(*, user: bool) -> list[str]:
+    return ["systemctl", "--user"] if user else ["systemctl"]
+
+
+def _show(invocation: Invocation, results: Iterable[FileResult]) -> list[FileResult]:
+    """Report each file at once, so that an error follows the list of finished files."""
+    shown = []
+    for result in results:
+        state, path, reason = result
+        fields = {"state": state, "path": str(path), "reason": reason}
+        message = f"{state:<8}  {path}{reason and f'  ({reason})'}"
+        invocation.show_one(message, fields.values(), fields)
+        shown.append(result)
+    output.flush()
+    return shown
