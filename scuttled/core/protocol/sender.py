@@ -73,6 +73,8 @@ RECORD_OVERHEAD = 3
 SCAN_ENTRIES_MAX = 16_384
 # A smaller update is never sent in pieces, nor is one that fits into the window.
 PIECES_BYTES_MIN = 8 << 10
+# The same for a transfer that gives way. Whole updates from many of them could fill the line.
+TRICKLE_PIECES_BYTES_MIN = 256
 # Updates of a snapshot that a sender remembers on a narrow line. Beyond that it sends duplicates.
 SENT_MAX = 65_536
 
@@ -436,6 +438,7 @@ class Sender:
                 if source not in known:
                     known[source] = stamp(theirs[source])
                 if record is not None and record[:STAMP_BYTES] > known[source]:
+                    whole = record
                     if has_stubs:
                         record = self._in_snapshot(record, source)
                     if sent and (source, hash(record)) in sent:
@@ -445,7 +448,8 @@ class Sender:
                         self.cursor, self.waits = position, True
                         return size
                     if size + cost > budget:
-                        if not runs and budget and self._needs_pieces(position, cost):
+                        may_split = not runs and budget and record is whole  # a stub is never split
+                        if may_split and self._needs_pieces(position, cost):
                             self._large = Entry(record, source)
                         if runs or not budget or self._large:
                             self.cursor = position
@@ -458,7 +462,10 @@ class Sender:
     def _needs_pieces(self, position: int, size: int) -> bool:
         """Return whether the update at that position, which exceeds a frame, is sent in pieces."""
         window = self.flight.window
-        is_large = not window.is_open and size > max(window.bytes, PIECES_BYTES_MIN)
+        if self._transfer is not None and self._transfer.gives_way:
+            is_large = size > TRICKLE_PIECES_BYTES_MIN
+        else:
+            is_large = not window.is_open and size > max(window.bytes, PIECES_BYTES_MIN)
         has_begun = self._pieces_sent > 0 and position == self._pieces_at
         return self._transfers is not None and (is_large or has_begun)
 

@@ -132,6 +132,10 @@ class TransferTable:
         """Start all transfers again. The caller closes the links."""
         self._peers.clear()
 
+    def forget(self, node_id: NodeId) -> None:
+        """Forget the transfers with a peer that leaves, so that no other one waits for them."""
+        self._peers.pop(node_id, None)
+
     def unfinished(self, node_id: NodeId) -> int:
         """Return how many bytes the transfers with a peer that are not complete have carried."""
         if (transfers := self._peers.get(node_id)) is None:

@@ -22,7 +22,7 @@ from hashlib import blake2b
 from itertools import groupby, islice
 from operator import itemgetter
 
-from scuttled.core.replica.change import KIND_AT, SLOT_AT, STUB, make_change, parse, slot_of
+from scuttled.core.replica.change import CLEAR, KIND_AT, SLOT_AT, STUB, make_change, parse, slot_of
 from scuttled.core.replica.slots import Slots
 from scuttled.core.replica.update import STAMP_BYTES, Run, Source, timestamp_of
 from scuttled.core.replica.version_vector import Clock
@@ -89,6 +89,7 @@ def without_stubs(model: Slots, runs: Iterable[Run], their_clock: Clock) -> list
     the result is None: the peer has to send its state in full.
     """
     reach = _reach(model)
+    nothing = bytes(SLOT_AT)
     whole: list[Run] = []
     for source, records in runs:
         kept = []
@@ -96,7 +97,8 @@ def without_stubs(model: Slots, runs: Iterable[Run], their_clock: Clock) -> list
             if len(record) < SLOT_AT or record[KIND_AT] != STUB:
                 kept.append(record)
                 continue
-            ours, our_source = model.entry(slot_of(record)) or (bytes(SLOT_AT), source)
+            entry = model.entry(slot_of(record)) or model.entry(CLEAR)
+            ours, our_source = entry or (nothing, source)
             if our_source == source and shortened(ours) == record:
                 kept.append(ours)
                 continue

@@ -9,7 +9,7 @@ from support.scenes import NOW, WALL, a_node, at, default, delete, linked, sourc
 
 from scuttled.core.protocol import transfers
 from scuttled.core.protocol.codec import encode
-from scuttled.core.protocol.messages import RESUMES, Delta, Have, Piece, Resume
+from scuttled.core.protocol.messages import RESUMES, Code, Delta, Have, Piece, Resume
 from scuttled.core.protocol.sender import Sending
 from scuttled.core.protocol.transfers import HOLD_S, LEAD_S, Outgoing
 from scuttled.errors import RemoteProtocolError
@@ -101,6 +101,28 @@ def test_a_neighbour_takes_over_a_snapshot_when_the_first_link_ends():
     site.run(10)
     site.drop(max(site.lines, key=lambda line: line.links[0].bytes_out))
     assert site.run(LEAD_S + 30, until=site.is_agreed)
+
+
+def test_a_neighbour_takes_over_at_once_from_one_that_leaves():
+    site = uploading(Site(2))
+    site.run(10)
+    max(site.lines, key=lambda line: line.links[0].bytes_out).links[1].close(Code.LEAVING, "stops")
+    site.run(2)
+    site.up = 0
+    site.run(10)
+    assert site.up > 100_000
+
+
+def test_transfers_that_give_way_take_next_to_nothing_of_the_line():
+    site = Site(3, 8000)
+    site.edge.members.model.was_linked = True
+    filled(site.edge, 100, 7000, is_snapshot=True)
+    site.dial()
+    site.run(25)
+    before = sorted(line.links[0].bytes_out for line in site.lines)
+    site.run(30)
+    after = sorted(line.links[0].bytes_out for line in site.lines)
+    assert sum(after[:2]) - sum(before[:2]) < 10_000
 
 
 def test_receivers_that_are_not_linked_get_a_snapshot_side_by_side():
@@ -415,6 +437,14 @@ def test_a_snapshot_has_stubs_for_the_values_that_the_peer_has():
     site.flap(up_s=30, links_max=1)
     assert contents(site.edge) == expected
     assert site.up + site.down < 25_000
+
+
+def test_stubs_of_a_model_that_was_dropped_here_need_no_values():
+    site = apart(edge_deletes=False)
+    default(site.edge).drop(WALL + 1000)
+    site.flap(up_s=30, links_max=1)
+    assert contents(site.edge) == {}
+    assert site.down < 25_000
 
 
 def test_a_stub_of_a_value_that_was_lost_brings_the_state_in_full_over_several_links():
