@@ -52,21 +52,19 @@ def main() -> "NoReturn":
 def _handle_signals() -> None:
     """Raise Stopped at the first SIGTERM or SIGHUP.
 
-    Later signals are ignored, so that they do not interrupt the cleanup. Signals that are ignored
-    already, as by nohup, stay ignored.
+    Later signals are ignored, so that they do not interrupt the cleanup.
     """
     import signal
 
-    from scuttled.errors import Stopped
+    from scuttled.errors import Stopped, not_ignored
 
     def stop(number: int, frame: object) -> None:
         for ignored in _STOP_SIGNALS:
             signal.signal(ignored, signal.SIG_IGN)
         raise Stopped(number)
 
-    for number in _STOP_SIGNALS:
-        if signal.getsignal(number) is signal.SIG_DFL:
-            signal.signal(number, stop)
+    for number in not_ignored(_STOP_SIGNALS):
+        signal.signal(number, stop)
 
 
 def run(args: Sequence[str]) -> int:

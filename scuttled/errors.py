@@ -152,6 +152,16 @@ class Stopped(BaseException):
         self.code = SIGNALLED + number
 
 
+def not_ignored(numbers: Iterable[int]) -> list[int]:
+    """Return those of these signals that may end a command. It catches no others for that purpose.
+
+    A signal that is ignored, as by nohup, stays ignored, also in the programs that a command runs.
+    """
+    import signal
+
+    return [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
+
+
 def did_you_mean(word: object, known: Iterable[str]) -> str:
     """Return `: did you mean 'x'?` if a known word is similar, or ""."""
     from difflib import get_close_matches

@@ -1,8 +1,9 @@
 """Signals of a daemon, handled from before it creates anything until its last step.
 
 SIGTERM and SIGINT ask the daemon to stop, and may be repeated while it does; a second one asks it
-not to wait. SIGHUP never ends it. Signals are handled when the event
-loop runs. Work that blocks the loop for long, such as loading state, calls `check` now and then.
+not to wait. SIGHUP never ends it, and so asks for a reload even under nohup. Signals are handled
+when the event loop runs. Work that blocks the loop for long, such as loading state, calls `check`
+now and then.
 
 Signals may arrive faster than a Python function can start: a handler written in Python would be
 called within itself until the stack overflows. So the handler is a method of a dict, which can't
@@ -17,6 +18,8 @@ from contextlib import contextmanager
 from types import FrameType
 
 import trio
+
+from scuttled.errors import not_ignored
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 HANDLED = (*STOP_SIGNALS, signal.SIGHUP)
@@ -82,7 +85,9 @@ class Signals:
             return
         self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         old_wakeup_fd = signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
-        old_handlers = {number: signal.signal(number, self._not_arrived.pop) for number in HANDLED}
+        old_handlers = {number: signal.getsignal(number) for number in HANDLED}
+        for number in (*not_ignored(STOP_SIGNALS), signal.SIGHUP):
+            signal.signal(number, self._not_arrived.pop)
         try:
             yield self
         except BaseException:

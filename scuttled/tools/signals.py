@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import IO, TYPE_CHECKING
 
-from scuttled.errors import Exit, Stopped, StorageError, TimedOut, UsageError
+from scuttled.errors import Exit, Stopped, StorageError, TimedOut, UsageError, not_ignored
 from scuttled.system.polling import wait_ready
 
 if TYPE_CHECKING:
@@ -37,11 +37,12 @@ class DeferredSignals:
 
     @contextmanager
     def installed(self) -> Iterator["DeferredSignals"]:
-        """Handle SIGINT, SIGTERM and SIGHUP within the block; restore the old handlers after it.
+        """Handle SIGINT, SIGTERM and SIGHUP within the block, unless they are ignored.
 
         Raises Exit when a signal takes effect, which ends the command.
         """
-        old_handlers = {number: signal.signal(number, self._on_signal) for number in _SIGNALS}
+        numbers = not_ignored(_SIGNALS)
+        old_handlers = {number: signal.signal(number, self._on_signal) for number in numbers}
         try:
             yield self
         except Stopped as stop:
