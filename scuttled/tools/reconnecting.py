@@ -31,21 +31,27 @@ class Attempts:
 
     The loop ends when the block does so without an error, or at `until`, in seconds of the
     monotonic clock. Other errors are raised, and without `reconnect` all are. A pause between two
-    attempts raises Stopped if a signal comes.
+    attempts raises Stopped if a signal comes; `signals` is None if they are not deferred.
+
+    With `is_starting`, the daemon is expected to be away, and that is not reported.
     """
 
     def __init__(
         self,
         caller: Caller,
-        signals: DeferredSignals,
+        signals: DeferredSignals | None,
         *,
         until: float | None = None,
         reconnect: bool = True,
+        is_starting: bool = False,
+        pause_max_s: float = inf,
     ) -> None:
         self._caller = caller
         self._signals = signals
         self._until = inf if until is None else until
-        self._reconnect = reconnect
+        self.reconnect = reconnect  # the block may change it
+        self._is_starting = is_starting
+        self._pause_max_s = pause_max_s
         self._reconnection = Reconnection()
         self._pause_s = 0.0
         self._is_down = False  # the absence of the daemon was reported, and its return was not
@@ -56,10 +62,14 @@ class Attempts:
             yield self
             if self.error is None:
                 return
-            if not self._is_down:
+            if not (self._is_down or self._is_starting):
                 self._caller.note(f"{self.error.message}: waiting for it to come back")
-            self._is_down = True
-            self._signals.wait_for(None, min(time.monotonic() + self._pause_s, self._until))
+                self._is_down = True
+            pause_s = max(min(self._pause_s, self._until - time.monotonic()), 0)
+            if self._signals is None:
+                time.sleep(pause_s)
+            else:
+                self._signals.wait_for(None, time.monotonic() + pause_s)
             if time.monotonic() >= self._until:
                 return
 
@@ -67,9 +77,9 @@ class Attempts:
         self.error = None
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
-        if not (self._reconnect and isinstance(error, ScuttledError)):
+        if not (self.reconnect and isinstance(error, ScuttledError)):
             return False
-        self._pause_s = self._reconnection.pause_s(error)
+        self._pause_s = min(self._reconnection.pause_s(error), self._pause_max_s)
         self.error = error
         return True
 

@@ -12,7 +12,8 @@ from scuttled.cli import output
 from scuttled.cli.context import Invocation
 from scuttled.cli.declaration import command, option
 from scuttled.client.client import TIMEOUT_S, Client
-from scuttled.errors import ScuttledError, TimedOut, Unavailable, UsageError
+from scuttled.errors import TimedOut, UsageError
+from scuttled.tools.reconnecting import Attempts
 from scuttled.util.backoff import Backoff
 from scuttled.util.units import format_duration
 
@@ -86,38 +87,46 @@ def _wait_with_retries(
     A daemon that is missing from the start is an error unless `awaits_daemon`. Raises TimedOut.
     """
     deadline = math.inf if limit_s is None else time.monotonic() + limit_s
-    while True:
-        may_retry = awaits_daemon  # also becomes True once the daemon has answered
+    attempts = Attempts(
+        invocation,
+        None,
+        until=deadline,
+        reconnect=awaits_daemon,
+        is_starting=awaits_daemon,
+        pause_max_s=_RETRY_S,
+    )
+    for attempt in attempts:
         left_s = max(deadline - time.monotonic(), _RETRY_S)  # time for an answer, also at the end
-        try:
-            with Client.connect(invocation.paths(), min(left_s, limit_s or TIMEOUT_S)) as client:
-                client.hello()
-                may_retry = True
-                if invocation.verbose:
-                    output.say(f"scuttled: connected to {client.path}")
-                if "synced" in conditions and not invocation.quiet and output.stderr_is_tty():
-                    _show_transfers(client, deadline)
-                if conditions and limit_s is None:
-                    client.request("wait", wait_s=None, **conditions)
-                elif conditions:  # after a timeout, the daemon reports what is missing
-                    left_s = max(deadline - time.monotonic(), 0.001)
-                    wait_ms = max(round(left_s * 1000), 1)
-                    client.request("wait", wait_s=left_s + _GRACE_S, wait_ms=wait_ms, **conditions)
-                return
-        except Unavailable as error:
-            if not may_retry:
+        with attempt:
+            try:
+                with Client.connect(
+                    invocation.paths(), min(left_s, limit_s or TIMEOUT_S)
+                ) as client:
+                    client.hello()
+                    attempt.reconnect = True
+                    attempt.has_reached_daemon()
+                    _wait_on(invocation, client, conditions, deadline)
+            except TimedOut:  # the time is over, or the daemon hangs
+                attempt.reconnect = awaits_daemon and limit_s is not None
                 raise
-            last_error: ScuttledError = error
-        except TimedOut as error:
-            if limit_s is None or not awaits_daemon:
-                raise
-            last_error = error
-        if not awaits_daemon:
-            invocation.note(f"{last_error.message}: waiting for it to come back")
-        awaits_daemon = True
-        if time.monotonic() >= deadline:
-            raise TimedOut(last_error.message)
-        time.sleep(_RETRY_S)
+    if attempts.error is not None:
+        raise TimedOut(attempts.error.message)
+
+
+def _wait_on(
+    invocation: Invocation, client: Client, conditions: dict[str, object], deadline: float
+) -> None:
+    """Wait for the conditions on one connection. Raises TimedOut, Unavailable."""
+    if invocation.verbose:
+        output.say(f"scuttled: connected to {client.path}")
+    if "synced" in conditions and not invocation.quiet and output.stderr_is_tty():
+        _show_transfers(client, deadline)
+    if conditions and deadline == math.inf:
+        client.request("wait", wait_s=None, **conditions)
+    elif conditions:  # after a timeout, the daemon reports what is missing
+        left_s = max(deadline - time.monotonic(), 0.001)
+        wait_ms = max(round(left_s * 1000), 1)
+        client.request("wait", wait_s=left_s + _GRACE_S, wait_ms=wait_ms, **conditions)
 
 
 def _show_transfers(client: Client, deadline: float) -> None:
