@@ -1,6 +1,9 @@
 """Child processes: every program that scuttled runs is a `Child`.
 
-A child has its own process group, so that it can be ended together with its descendants.
+A child has its own process group, so that it can be ended together with its descendants. A
+command that may ask a user at the terminal has to share the group of this process. Its descendants
+are then known by a variable in their environment. What has a session of its own is detached, and
+is never signalled.
 """
 
 import os
@@ -15,7 +18,7 @@ from subprocess import PIPE as PIPE
 from subprocess import STDOUT as STDOUT
 from subprocess import Popen, TimeoutExpired
 from threading import Event, Lock
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 from weakref import WeakSet
 
 # The signals that stop a child, each with the seconds to wait after it. A second SIGTERM makes
@@ -24,6 +27,7 @@ STOP_SIGNALS = ((signal.SIGTERM, 5.0), (signal.SIGTERM, 1.0), (signal.SIGKILL, 5
 POLL_S = 0.02  # interval of checks whether it has ended
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36  # of prctl(2)
+_MARK_VARIABLE = "_SCUTTLED_CHILD"  # has another value for each child that shares the terminal
 
 
 class Process(NamedTuple):
@@ -43,11 +47,12 @@ class Child(Popen[bytes]):
     def __init__(
         self, argv: Sequence[str], *, shares_terminal: bool = False, **options: Any
     ) -> None:
-        """Start `argv`; `options` are those of Popen. Raises OSError.
-
-        A command that may ask a user at the terminal has to share the group of this process.
-        """
+        """Start `argv`; `options` are those of Popen. Raises OSError."""
         self.shares_terminal = shares_terminal
+        self._mark = ""
+        if shares_terminal:
+            self._mark = os.urandom(8).hex()
+            options["env"] = {**options.get("env", os.environ), _MARK_VARIABLE: self._mark}
         group = None if shares_terminal or options.get("start_new_session") else 0
         with _reaping if os.getpid() == 1 or _adopts_orphans.is_set() else nullcontext():
             super().__init__(argv, process_group=group, **options)
@@ -74,12 +79,11 @@ class Child(Popen[bytes]):
 
     def processes(self) -> Iterator[Process]:
         """Yield the processes of its group that /proc shows."""
-        with suppress(OSError):
-            for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
-                with suppress(OSError, IndexError):  # it has ended
-                    if os.getpgid(pid) == self.pid:
-                        fields = _stat(pid)
-                        yield Process(pid, int(fields[1]), int(fields[30]))
+        for pid in _pids():
+            with suppress(OSError, IndexError):  # it has ended
+                if os.getpgid(pid) == self.pid:
+                    fields = _stat(pid)
+                    yield Process(pid, int(fields[1]), int(fields[30]))
 
     def finish(self, value: bytes, within_s: float | None) -> int | None:
         """Write `value` to its standard input, and return its exit code, as a shell reports it.
@@ -116,18 +120,19 @@ class Child(Popen[bytes]):
             return None
         return code if code >= 0 else 128 - code
 
-    def stop_steps(self) -> Iterator[None]:
-        """Stop the child and its descendants. Yields whenever the caller should sleep for POLL_S.
+    def stop_steps(self, find_family: Callable[[], dict[int, int]] = dict) -> Iterator[None]:
+        """Stop the child and its group. Yields whenever the caller should sleep for POLL_S.
 
         A process may remain: one that waits for a dead disk cannot be killed.
         """
-        for _ in _stop_steps(self.target):
+        for _ in _stop_steps(self.target, find_family):
             self.poll()  # reap the child, since a zombie still counts as a process
             yield
 
     def end(self) -> None:
         """Stop the child and its descendants, and block until they are gone; see `stop_steps`."""
-        for _ in self.stop_steps():
+        group = os.getpgrp() if self.shares_terminal else self.pid
+        for _ in self.stop_steps(_Family(self.pid, group, self._mark).find):
             time.sleep(POLL_S)
 
 
@@ -224,15 +229,59 @@ def adopt_orphans() -> None:
     prctl(PR_SET_CHILD_SUBREAPER, 1)
 
 
-def _stop_steps(target: int) -> Iterator[None]:
-    """Send STOP_SIGNALS to a process or a group, and yield while it exists."""
+class _Family:
+    """A process and all that it has started, except in other sessions.
+
+    It has the members of `group`, and their descendants. If the group is not that of the first
+    process alone, only those with its `mark` count.
+    """
+
+    def __init__(self, pid: int, group: int, mark: str) -> None:
+        self._pid = pid
+        self._group = group
+        self._mark = mark
+        self._known: set[tuple[int, int]] = set()  # (start, pid); they stay when their parent ends
+
+    def find(self) -> dict[int, int]:
+        """Return the group of each process that runs now, by its id. Parents come first."""
+        processes = []
+        for pid in _pids():
+            with suppress(OSError, ValueError, IndexError):  # it has ended
+                state, *fields = _stat(pid)
+                if state != b"Z":
+                    processes.append((int(fields[18]), pid, *map(int, fields[:3])))
+        groups, sessions = {}, {}
+        for start, pid, parent, group, session in sorted(processes):
+            is_member = group == self._group and (
+                self._pid in (pid, group) or (self._mark and _mark_of(pid) == self._mark)
+            )
+            if is_member or sessions.get(parent) == session or (start, pid) in self._known:
+                self._known.add((start, pid))
+                groups[pid], sessions[pid] = group, session
+        return groups
+
+
+def _stop_steps(target: int, find_family: Callable[[], dict[int, int]]) -> Iterator[None]:
+    """Send STOP_SIGNALS to a process or a group and to its family, and yield while any exists."""
+
+    def send(signum: int) -> bool:
+        """Return False if no process is left, except those of other users."""
+        others = [pid for pid, group in find_family().items() if target not in (pid, -group)]
+        has_reached = False
+        for each in (target, *others):
+            with suppress(OSError):
+                os.kill(each, signum)
+                has_reached = True
+        return has_reached
+
     for signum, timeout_s in STOP_SIGNALS:
         deadline = time.monotonic() + timeout_s
-        with suppress(OSError):  # no process is left, or it belongs to another user
-            os.kill(target, signum)
-            while time.monotonic() < deadline:
-                os.kill(target, 0)  # raises once the whole group is gone
-                yield
+        send(signum)
+        while time.monotonic() < deadline:
+            # What a process starts after SIGTERM may be its cleanup, and gets no signal yet.
+            if not send(signum if signum == signal.SIGKILL else 0):
+                return
+            yield
 
 
 class Orphan(NamedTuple):
@@ -252,10 +301,12 @@ class Orphan(NamedTuple):
         return _birth(self.pid) == self.birth
 
     def end(self) -> None:
-        """Stop it, with its descendants if it leads a group. Blocks until it is gone."""
+        """Stop it and its descendants, and block until they are gone."""
         with suppress(ProcessLookupError):
-            for _ in _stop_steps(-self.pid if os.getpgid(self.pid) == self.pid else self.pid):
-                if not self.is_running():
+            group = os.getpgid(self.pid)
+            family = _Family(self.pid, group, _mark_of(self.pid))
+            for _ in _stop_steps(-group if group == self.pid else self.pid, family.find):
+                if not family.find():  # zombies may be left, which this process cannot reap
                     return
                 time.sleep(POLL_S)
 
@@ -263,6 +314,24 @@ class Orphan(NamedTuple):
 def describe_self() -> str:
     """Return a line by which `Orphan.find` finds this process."""
     return f"{os.getpid()} {_birth(os.getpid())}"
+
+
+def _pids() -> list[int]:
+    """Return the ids of the processes that /proc shows."""
+    try:
+        return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+    except OSError:
+        return []
+
+
+def _mark_of(pid: int) -> str:
+    """Return the mark that a process was started with; "" if it has none, or is hidden."""
+    with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as file:
+        for variable in os.fsdecode(file.read()).split("\0"):
+            name, _, value = variable.partition("=")
+            if name == _MARK_VARIABLE:
+                return value
+    return ""
 
 
 def _stat(pid: int) -> list[bytes]:
@@ -279,6 +348,16 @@ def _birth(pid: int) -> str:
             return "" if state == b"Z" else (b"%s:%s" % (boot.read().strip(), fields[18])).decode()
     except (OSError, ValueError):
         return ""
+
+
+def discard_output(pipe: IO[bytes]) -> None:
+    """Leave a process that reads a pipe until its last writer is gone. It outlives this one.
+
+    Without a reader, their next output would kill the writers.
+    """
+    argv = ["/bin/sh", "-c", "command -p cat <&2 2>/dev/null &"]
+    with suppress(OSError):  # an image without a shell
+        Child(argv, stdout=DEVNULL, stderr=pipe, cwd="/", env={}, start_new_session=True).wait()
 
 
 def output_of(argv: Sequence[str], within_s: float) -> bytes | None:

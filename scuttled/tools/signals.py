@@ -124,7 +124,7 @@ class DeferredSignals:
             else:
                 code = child.attend(value, limit_s, meanwhile)
             # Nothing of an interrupted run may be left when it is repeated.
-            if code is None or (code and self._received and not child.shares_terminal):
+            if code is None or (code and self._received):
                 child.end()
         finally:
             self._child = None
