@@ -7,7 +7,7 @@ import threading
 import pytest
 from support.scripted_daemon import HANG_UP, MS, NODE, error, rev
 
-from scuttled.cli.commands.watch.watch import CursorFile
+from scuttled.cli.commands.watch import CursorFile
 from scuttled.errors import DataError
 
 
