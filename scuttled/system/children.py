@@ -250,7 +250,8 @@ class _Family:
                 state, *fields = _stat(pid)
                 if state != b"Z":
                     processes.append((int(fields[18]), pid, *map(int, fields[:3])))
-        groups, sessions = {}, {}
+        groups: dict[int, int] = {}
+        sessions: dict[int, int] = {}
         for start, pid, parent, group, session in sorted(processes):
             is_member = group == self._group and (
                 self._pid in (pid, group) or (self._mark and _mark_of(pid) == self._mark)
