@@ -1,4 +1,4 @@
-"""What a watch makes of resets and of a daemon that came back, and the check of its cursor file."""
+"""What a watch makes of resets and of a daemon that came back, and how it uses its cursor file."""
 
 import os
 import signal
@@ -7,8 +7,7 @@ import threading
 import pytest
 from support.scripted_daemon import HANG_UP, MS, NODE, error, rev
 
-from scuttled.cli.commands.watch import CursorFile
-from scuttled.errors import DataError
+from scuttled.tools.watch.cursor_file import CursorFile
 
 
 def row(number):
@@ -100,13 +99,6 @@ def test_a_new_cursor_file_has_a_cursor_as_soon_as_it_exists(
     assert saved == ["c5", "c1"]
 
 
-def test_a_cursor_is_synced_before_it_replaces_the_file_and_the_folder_after(tmp_path, monkeypatch):
-    file, synced = tmp_path / "cursor", []
-    monkeypatch.setattr(os, "fsync", lambda fd: synced.append((os.fstat(fd).st_ino, file.exists())))
-    CursorFile(str(file)).save("c1")
-    assert synced == [(file.stat().st_ino, False), (tmp_path.stat().st_ino, True)]
-
-
 @pytest.mark.parametrize(("options", "expected"), [(["--from-now"], "c3"), ([], "c2")])
 def test_from_now_skips_events_that_are_older_than_an_empty_cursor_file(
     daemon, scuttled, tmp_path, options, expected
@@ -128,22 +120,6 @@ def test_only_the_last_json_cursor_of_a_frame_has_the_clock(daemon, scuttled):
     assert (one["cursor"], two["cursor"]) == ("c1", "c2@default:9f3ac21b44d0e713.1=5")
 
 
-def test_a_cursor_file_with_any_bit_flipped_is_refused_and_left_as_it_is(tmp_path):
-    """A cursor with another number would silently skip changes."""
-    file = tmp_path / "cursor"
-    CursorFile(str(file)).save("9f3a.1.36:m=12")
-    whole = file.read_bytes()
-    for at in range(8 * (len(whole) - 1)):  # except for the newline at the end
-        flipped = bytearray(whole)
-        flipped[at // 8] ^= 1 << at % 8
-        file.write_bytes(flipped)
-        with pytest.raises(DataError, match="the file is damaged"):
-            CursorFile(str(file)).read()
-    assert file.read_bytes() == flipped
-    file.write_text("c7\n")
-    assert CursorFile(str(file)).read() == "c7", "older versions wrote no checksum"
-
-
 def test_no_command_runs_before_its_position_can_be_saved(daemon, scuttled, tmp_path):
     """Otherwise a service that is restarted runs it for the same event each time."""
     daemon.answers["on"] = lambda request: [{"rows": [["event", *row(1)[1:]]]}]
@@ -161,11 +137,3 @@ def test_the_hint_about_an_invalid_cursor_file_puts_it_aside(scuttled, tmp_path)
     done = scuttled("watch", "--cursor-file", str(file))
     assert (done.code, str(file) in done.err) == (2, True)
     assert done.err.endswith(f"\nhint: mv '{file}' '{file}.old'\n")
-
-
-def test_the_temporary_cursor_file_of_a_killed_run_is_removed(tmp_path):
-    running, killed = (f".[a].{pid}.unfinished" for pid in (os.getppid(), (1 << 22) + 1))
-    for name in (running, killed):
-        (tmp_path / name).touch()
-    CursorFile(str(tmp_path / "[a]")).save("c1")
-    assert sorted(os.listdir(tmp_path)) == [running, "[a]"]
