@@ -2,8 +2,8 @@
 
 A child has its own process group, so that it can be ended together with its descendants. A
 command that may ask a user at the terminal has to share the group of this process. Its descendants
-are then known by a variable in their environment. What has a session of its own is detached, and
-is never signalled.
+are then known by a variable in their environment. A process in another session is detached, and is
+never signalled.
 """
 
 import os
@@ -279,7 +279,7 @@ def _stop_steps(target: int, find_family: Callable[[], dict[int, int]]) -> Itera
         deadline = time.monotonic() + timeout_s
         send(signum)
         while time.monotonic() < deadline:
-            # What a process starts after SIGTERM may be its cleanup, and gets no signal yet.
+            # A process that starts after SIGTERM may be a cleanup, and gets no signal yet.
             if not send(signum if signum == signal.SIGKILL else 0):
                 return
             yield
