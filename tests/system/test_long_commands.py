@@ -48,6 +48,7 @@ def test_an_ignored_signal_stays_ignored(shared, tmp_path, words):
         tail = stack.enter_context(
             shared.tail(name, "-v", *args, prefix=NOHUP, stdin=subprocess.PIPE)
         )
+        stack.callback(tail.end, signal.SIGTERM)  # SIGKILL would leave the nodes of a demo
         pid = tail.process.pid
         if name == "batch":
             os.write(tail.process.stdin.fileno(), b"ls\n")
