@@ -86,7 +86,9 @@ class Signals:
         self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         old_wakeup_fd = signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
         old_handlers = {number: signal.getsignal(number) for number in HANDLED}
-        for number in (*not_ignored(STOP_SIGNALS), signal.SIGHUP):
+        # A script's `&` ignores SIGINT and SIGQUIT unasked, and scripts stop a daemon by kill -INT.
+        in_script = [] if not_ignored([signal.SIGQUIT]) else [signal.SIGINT]
+        for number in (*not_ignored(STOP_SIGNALS), *in_script, signal.SIGHUP):
             signal.signal(number, self._not_arrived.pop)
         try:
             yield self

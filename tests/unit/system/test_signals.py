@@ -81,3 +81,16 @@ def test_outside_the_main_thread_there_are_no_signals():
     with ThreadPoolExecutor(1) as thread:
         thread.submit(trio.run, run).result()
     assert actions() == before
+
+
+@pytest.mark.parametrize(("ignored", "stop"), [((INT,), None), ((INT, signal.SIGQUIT), INT)])
+def test_an_ignored_sigint_stops_only_the_background_job_of_a_script(ignored, stop):
+    quit_action = signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+    try:
+        for number in ignored:
+            signal.signal(number, signal.SIG_IGN)
+        with Signals().installed() as signals:
+            send(INT)
+            assert signals.stop == stop
+    finally:
+        signal.signal(signal.SIGQUIT, quit_action)
