@@ -287,3 +287,18 @@ def test_an_unknown_option_is_not_taken_for_a_key(odd):
         said = odd.fails(2, *typed.split())
         assert "no such option" in said
         assert f"hint: scuttled {likely}\n" in said
+
+
+@pytest.mark.parametrize(
+    ("data_type", "option", "reach"),
+    [("map", "ttl", "keys that are set from now on"), ("events", "keep", "new entries")],
+)
+def test_model_create_says_which_option_it_has_changed(daemon, data_type, option, reach):
+    def create(*args):
+        return daemon.run("model", "create", "m", "--type", data_type, *args)[2]
+
+    create()
+    assert f"{option} is now 2s (was none): {reach} expire, existing" in create(f"--{option}=2s")
+    assert f"{option} is still 2s" in create(f"--{option}=2s")
+    assert f"{option} is now 5s (was 2s)" in create(f"--{option}=5s")
+    assert create() == f"{data_type} m already exists\n"

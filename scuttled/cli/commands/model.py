@@ -51,11 +51,14 @@ def create(
         "--type T", "Data type, such as map [map].", default="map", complete=DATA_TYPES
     ),
     ttl: float | None = option("--ttl D", "Delete keys of a map after this time: 1h.", lifetime),
-    keep: float | None = option("--keep D", "Delete log entries and events after: 7d.", lifetime),
+    keep: float | None = option(
+        "--keep D", "Delete new log entries and events after: 7d.", lifetime
+    ),
 ) -> None:
     """Create model NAME on all nodes.
 
-    It may exist already, with the same type.
+    It may exist already, with the same type. Then --ttl or --keep changes its option, for later
+    writes only.
 
     Examples:
         scuttled model create tags --type map
@@ -70,7 +73,23 @@ def create(
         output.say(f"scuttled: {warning}")
     is_new = answer["created"]
     message = f"{kind} {name} {'created' if is_new else 'already exists'}"
+    if not is_new:
+        for field, time_ms in options.items():
+            message += f"; {_describe_option(field, answer.get('earlier', {}).get(field), time_ms)}"
     invocation.done(message, model=name, type=kind, created=is_new)
+
+
+def _describe_option(field: str, earlier_ms: int | None, time_ms: int) -> str:
+    """Say what has become of an option. Older daemons do not report `earlier_ms`."""
+    name, now = field.removesuffix("_ms"), format_duration(time_ms / 1000)
+    if earlier_ms == time_ms:
+        return f"its {name} is still {now}"
+    change = f"its {name} is now {now}"
+    if earlier_ms is not None:
+        change += f" (was {format_duration(earlier_ms / 1000) if earlier_ms else 'none'})"
+    if name == "ttl":
+        return f"{change}: keys that are set from now on expire, existing ones stay as they are"
+    return f"{change}: new entries expire, existing ones stay as they are"
 
 
 @command("model info")

@@ -86,19 +86,21 @@ def model_create(
     ttl_ms: OptionMs = None,
     keep_ms: OptionMs = None,
 ) -> Answer:
-    """Create a model, or change the options of an existing one."""
+    """Create a model, or change the options of an existing one and return what they were."""
     node = context.node
     options = check_options(type, ttl_ms, keep_ms)
     node.durability.check_writable()
     created = node.create(model, type)
     target = node.models[model]
+    earlier = {}
     if isinstance(target, Slots):
-        options_differ = any(target.option_ms(option) != ms for option, ms in options.items())
-        if target.cleared or options_differ:
+        earlier = {option: target.option_ms(option) for option in options}
+        if target.cleared or earlier != options:
             created = created or target.cleared
             target.set_options(context.now.wall_ms, **options)
             node.accepted(target)
-    return Answer({"created": created}, (target, target.log.end))
+    changed = {"earlier": earlier} if earlier and not created else {}
+    return Answer({"created": created, **changed}, (target, target.log.end))
 
 
 @control_operation(writes=NOTHING)
