@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from scuttled.api.json_form import revision, update_fields, value_fields
 from scuttled.api.protocol import Fields
@@ -9,6 +10,9 @@ from scuttled.api.rows import unexpected_row
 from scuttled.api.verbs import unpacked
 
 ROWS_MAX = 1000  # in one answer
+VERSIONS_MAX = 100  # of one key, so that a busy key does not evict all others
+TICKS_PER_MS = 4096  # of the timestamp in a revision
+ANY_KEY = "*"  # in `gaps`, in place of a digest
 WAIT_S = 60.0  # for an answer: the daemon may first have to record a drop of a million keys
 
 
@@ -71,6 +75,11 @@ def ticks(rev: str) -> int:
     return int(rev.partition(".")[0])
 
 
+def key_digest(key: bytes) -> str:
+    """Return what stands for a key in `gaps`. The name of an erased key may be a secret, too."""
+    return f"{crc32(key):08x}"
+
+
 def newest_first(rows: Iterable[HistoryRow]) -> list[HistoryRow]:
     """Sort rows by their time. A node that was away has recorded them in another order."""
     return sorted(rows, key=lambda row: ticks(row.rev), reverse=True)
@@ -81,9 +90,11 @@ class Pages:
 
     def __init__(self, model: str, pattern: str, limit: int | None = None, **query: int) -> None:
         self.rows: list[HistoryRow] = []  # the last recorded first
+        self.repeats: list[HistoryRow] = []  # with `repeats=True`: writes of the same value
         self.since_ms = 0  # the node has recorded all that it saw replaced since then
         self.limit = limit
         self.has_more = True
+        self._is_sparse = bool({"*", "?"} & {*pattern})
         self._fields: Fields = {"model": model, "pattern": pattern, **query}
 
     def request(self) -> Fields | None:
@@ -91,12 +102,14 @@ class Pages:
         wanted = ROWS_MAX if self.limit is None else min(self.limit - len(self.rows), ROWS_MAX)
         if not self.has_more or wanted <= 0:
             return None
-        # The daemon applies a glob after the limit, so small pages could all be empty.
-        is_glob = {"*", "?"} & {*self._fields["pattern"]}
-        return {**self._fields, "limit": ROWS_MAX if is_glob else wanted, "wait_s": WAIT_S}
+        # The daemon applies a glob and leaves out repeats after the limit, so small pages could all
+        # be empty.
+        return {**self._fields, "limit": ROWS_MAX if self._is_sparse else wanted, "wait_s": WAIT_S}
 
     def add(self, answer: Fields) -> None:
         self.rows += map(HistoryRow.of, answer["rows"])
+        self.repeats += map(HistoryRow.of, answer.get("repeats", ()))
+        self._is_sparse |= self.limit is not None and len(self.rows) < self.limit
         self.since_ms = answer["since_ms"]
         self.has_more = bool(answer["next"])
         self._fields["before"] = answer["next"]
@@ -106,7 +119,10 @@ class Pages:
 
 
 def history_fields(row: HistoryRow) -> dict[str, Any]:
-    """Return the JSON object for a change. The replaced value is in `old`."""
+    """Return the JSON object for a change. The replaced value is in `old`, if there is one."""
     new = value_fields(row.kind, row.value or b"") if row.kind else {}
+    fields = {"op": row.op, "key": row.key, **new, **update_fields(row.rev, row.name)}
+    if not row.old_kind:
+        return fields
     old = {**value_fields(row.old_kind, row.old_value), **update_fields(row.old_rev, row.old_name)}
-    return {"op": row.op, "key": row.key, **new, **update_fields(row.rev, row.name), "old": old}
+    return {**fields, "old": old}

@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
+from scuttled.api.history import ticks
 from scuttled.api.patterns import prefix_of
 from scuttled.api.rows import KeyRow
 from scuttled.cli import output
@@ -26,6 +27,12 @@ def _present(invocation: Invocation, model: str) -> tuple[str, str]:
         if invocation.request("model_info", model=model)["ttl_ms"]:
             return "", f"the keys of {model} have a TTL, and are not recorded"
     return answer["rev"], ""
+
+
+def next_timestamp(invocation: Invocation, model: str) -> int:
+    """Return the lowest timestamp that a later write can get, or 0 if nothing is recorded."""
+    rev, _ = _present(invocation, model)
+    return ticks(rev) + 1 if rev else 0
 
 
 def warn_if_final(invocation: Invocation, model: str, keys: Collection[str] | None = None) -> None:

@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 import trio
 
+from scuttled.core.replica.change import SEAL_BYTES, SIGNED, TEXT, make_change
 from scuttled.storage import history_file
 from scuttled.storage.errors import Locked
 from scuttled.storage.storage import Storage
@@ -77,6 +78,27 @@ def test_the_table_names_the_writer_and_a_changed_kind(fleet):
     assert footer.startswith("as seen by a since ")
 
 
+def test_the_table_has_the_first_write_of_a_key_that_was_not_replaced(fleet, daemon):
+    for words in ("f/a 1", "f/once on", "f/a 2", "f/once on", "f/lease v --ttl 1h", "f/last x"):
+        fleet.time.sleep(1)
+        daemon.cli("set", *words.split())
+
+    def table(*args):
+        lines = daemon.on_terminal("history", "f/", "--color", "never", *args)[1].splitlines()
+        return [" ".join(line.split()[1:]) for line in lines[1:-1]]
+
+    assert table() == ["f/last set - x a", "f/a set 1 2 a", "f/once set - on a"]
+    assert table("-n", "1") == table("--since", "500ms") == ["f/last set - x a"]
+
+
+def test_a_pipe_has_the_first_write_only_for_a_key_that_is_named(daemon):
+    (written,) = daemon.json("set", "f/once", "on")
+    assert changes(daemon, "f/") == []
+    assert changes(daemon, "f/once") == [("f/once", "set", "-", "on")]
+    (change,) = daemon.json("history", "f/once")
+    assert (change["rev"], "old" in change) == (written["rev"], False)
+
+
 def test_json_has_both_values_with_their_kinds_and_revisions(daemon):
     (first,) = daemon.json("set", "k", "1", "--json-value")
     (second,) = daemon.json("set", "k", "two")
@@ -144,6 +166,21 @@ def test_without_a_history_the_error_names_the_cause(fleet, how, model, cause):
 
 
 # --- what is recorded ---
+
+
+def test_adding_a_ttl_to_the_same_value_is_a_change(daemon):
+    write(daemon, "k", "a")
+    daemon.cli("set", "k", "a", "--ttl", "1h")
+    assert changes(daemon) == [("k", "set", "a", "a")]
+
+
+def test_signed_changes_of_one_value_are_the_same():
+    def signed(value, seal):
+        change = make_change(b"k", TEXT, value)
+        return bytes([change[0] | SIGNED]) + change[1:] + seal * SEAL_BYTES
+
+    assert history_file.is_same_value(signed(b"v", b"1"), signed(b"v", b"2"))
+    assert not history_file.is_same_value(signed(b"v", b"1"), signed(b"w", b"1"))
 
 
 def test_a_lease_is_a_gap(daemon):

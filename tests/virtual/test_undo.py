@@ -7,8 +7,10 @@ from datetime import datetime
 
 import pytest
 
-from scuttled.cli.commands import undo
+from scuttled.api.history import TICKS_PER_MS
+from scuttled.cli.commands import undo, writing
 from scuttled.cli.context import Invocation
+from scuttled.core.models.map import Map
 
 
 def values(daemon, model="default"):
@@ -111,6 +113,135 @@ def test_a_value_of_a_restored_database_is_recorded_again(fleet, app):
     paste(app, app.on_terminal("del", "--prefix", "app/", "--yes")[1])
     assert app.text("get", "app/db") == "10.0.0.2"
     assert app.text(*back) == "app/db\tset\tb\n"
+
+
+@pytest.mark.parametrize("pause_s", [0, 2])
+def test_writing_the_same_value_again_is_no_change(fleet, app, pause_s):
+    with app.client() as client:
+        for _ in range(120):
+            client.set("app/db", "bad")
+            fleet.time.sleep(pause_s)
+    assert len(app.json("history", "app/db")) == 1
+    assert app.text("undo", "app/db") == "app/db\tset\t10.0.0.2\n"
+    assert [change["old"]["value"] for change in app.json("history")] == ["bad", "10.0.0.2"]
+
+
+def test_a_key_has_its_value_between_two_repeats(fleet, app):
+    for value in ("same", "same", "same", "other"):
+        app.cli("set", "k", value)
+        fleet.time.sleep(10)
+    assert app.text("undo", "k", "--to", "35s", "--dry-run") == "k\tset\tsame\n"
+
+
+# --- a bulk ---
+
+
+def moments_of(daemon, *lines):
+    """Return TIME_MS and FROM_REV of some lines of the history."""
+    rows = [line.split("\t") for line in daemon.text("history", "k/").splitlines()]
+    return [rows[line][column] for line in lines for column in (0, 7)]
+
+
+def load(daemon, tmp_path, count, value):
+    (path := tmp_path / "keys.json").write_text(json.dumps({f"k/{n}": value for n in range(count)}))
+    daemon.cli("import", "--yes", os.fspath(path))
+
+
+def planned(daemon, moment):
+    return daemon.text("undo", "k/", "--to", moment, "--dry-run").count("\tset\told\n")
+
+
+@pytest.mark.parametrize("how", ["del", "del in parts", "import"])
+def test_a_bulk_is_one_moment_although_other_writes_come_between(
+    fleet, daemon, tmp_path, monkeypatch, how
+):
+    def write_after_another(model, changes, wall_ms, write_all=Map.write_all):
+        model.author.hlc.last += 3 * TICKS_PER_MS
+        return write_all(model, changes, wall_ms)
+
+    monkeypatch.setattr(Map, "write_all", write_after_another)
+    if how == "del in parts":
+        monkeypatch.setattr(writing, "_DEL_BYTES", 5000)
+    load(daemon, tmp_path, 1200, "old")
+    fleet.time.sleep(5)
+    if how == "import":
+        load(daemon, tmp_path, 1200, "new")
+    else:
+        daemon.cli("del", "--prefix", "k/", "--yes")
+    daemon.stop()
+    moments = moments_of(daemon.start(), 0, 600, -1)
+    assert [planned(daemon, moment) for moment in moments] == [1200] * 6
+    assert len(daemon.json("history", "--since", moments[0])) == 1200
+
+
+def test_a_deletion_that_takes_two_milliseconds_is_one_moment_on_a_peer(fleet, tmp_path):
+    a, b = fleet.chain("a", "b")
+    load(a, tmp_path, 4200, "old")
+    fleet.time.sleep(5)
+    a.cli("del", "--prefix", "k/", "--yes", "--wait", "all")
+    newest, _, oldest, _ = moments_of(b, 0, -1)
+    assert newest != oldest
+    assert planned(b, newest) == 4200
+
+
+# --- deleting ---
+
+
+def replace(daemon, to="1m"):
+    """Undo another change, too. Returns the keys that are deleted."""
+    daemon.cli("set", "app/port", "81")
+    plan = daemon.json("undo", "--to", to, "--mode", "replace", "--yes")
+    return [step["key"] for step in plan if step["op"] == "del"]
+
+
+@pytest.mark.parametrize("ttl", [["--ttl", "1h"], []], ids=str)
+def test_replace_keeps_a_key_that_was_a_lease(fleet, app, ttl):
+    app.cli("set", "lease", "v", "--ttl", "1h")
+    fleet.time.sleep(120)
+    app.cli("set", "lease", "v", *ttl)
+    app.cli("set", "new", "v")
+    assert replace(app) == ["new"]
+
+
+def test_replace_keeps_a_key_whose_values_were_erased(app):
+    app.set_many({"app/db": "safe", "new": "v"})
+    app.cli("history", "app/db", "--erase", "--yes")
+    assert replace(app) == ["new"]
+
+
+def test_replace_keeps_a_key_whose_early_versions_were_evicted(app):
+    with app.client() as client:
+        for number in range(110):
+            client.set("app/db", number)
+    assert replace(app) == []
+
+
+def test_replace_keeps_a_key_that_has_changed_before_the_record_began(fleet, app):
+    app.cli("set", "app/db", "later")
+    fleet.time.sleep(5)
+    app.stop()
+    (app.data / "history.db").unlink()
+    assert replace(app.start()) == []
+
+
+def test_replace_deletes_the_new_keys_of_a_peer_only_if_it_was_linked(fleet, app):
+    b = fleet.daemon("b", peers=["a"])
+    b.wait("--synced")
+    app.stop()
+    b.cli("set", "missed", "1")
+    fleet.time.sleep(120)
+    b.cli("set", "missed", "2")
+    app.start().wait("--key", "missed=2")
+    fleet.time.sleep(20)
+    b.cli("set", "new", "v", "--wait", "all")
+    assert replace(app, "10s") == ["new"]
+    assert replace(app, "100s") == []
+
+
+def test_a_key_from_the_first_second_of_a_daemon_is_known_to_be_new(fleet, daemon):
+    daemon.cli("set", "k", "v")
+    fleet.time.sleep(5)
+    assert daemon.text("undo", "k", "--mode", "replace", "--yes") == "k\tdel\n"
 
 
 # --- a moment ---

@@ -1,6 +1,6 @@
 """Operations on the values that this node saw replaced: see storage/history."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 from scuttled.api.history import ROWS_MAX, HistoryRow
 from scuttled.api.patterns import Pattern, parse_pattern
@@ -41,6 +41,8 @@ def history(
     before: Annotated[int, between(0, TIMESTAMP_MAX)] = 0,
     since_ms: Annotated[int, between(0, TIMESTAMP_MAX // TICKS_PER_MS)] = 0,
     at: Annotated[int, between(0, TIMESTAMP_MAX)] = 0,
+    repeats: bool = False,
+    around: Annotated[int, between(0, TIMESTAMP_MAX - 2)] = 0,
 ) -> Work:
     """Return a page of replaced values, the last recorded first. `next` is `before` of the next.
 
@@ -49,7 +51,10 @@ def history(
     node = context.node
     recorder, match = _recorder(context, model), matcher(pattern)
     rev = rev_text(node.author.hlc.peek(context.now.wall_ms) - 1, node.author.source)
-    fields = {"rev": rev, "failure": (yield from awaited(recorder.obstacle))}
+    fields: dict[str, Any] = {"rev": rev, "failure": (yield from awaited(recorder.obstacle))}
+    if around:
+        marks = yield from awaited(recorder.marks, model, around)
+        fields |= {"bulks": marks.bulks, "gaps": marks.gaps, "linked_ms": _linked_ms(context)}
     if not limit:
         return Answer(fields)
     page = yield from awaited(
@@ -58,6 +63,7 @@ def history(
     if not (page.versions or before):
         node.model(model)  # raises if there is none; a dropped one may have rows
     rows: list[HistoryRow] = []
+    repeated: list[HistoryRow] = []
     size = last = 0
     has_more = page.has_more
     for version in page.versions:
@@ -66,9 +72,13 @@ def history(
             break
         last = version.id
         if match(version.key):
-            rows.append(row := _row(node, model, version))
+            row, is_repeat = _row(node, model, version)
+            (repeated if is_repeat and not at else rows).append(row)
             size += len(version.change) + len(row.value or b"")
-    return Answer({**fields, "rows": rows, "next": last * has_more, "since_ms": page.since_ms})
+    if repeats:
+        fields["repeats"] = repeated
+    next_id = last if has_more else 0
+    return Answer({**fields, "rows": rows, "next": next_id, "since_ms": page.since_ms})
 
 
 @control_operation(writes=DAEMON)
@@ -77,6 +87,15 @@ def history_erase(context: Context, *, pattern: str, model: str = DEFAULT_MODEL)
     recorder, match = _recorder(context, model), matcher(pattern)
     count = yield from awaited(recorder.erase, model, _parsed(pattern), match)
     return Answer({"count": count})
+
+
+def _linked_ms(context: Context) -> dict[str, int]:
+    """Return since when this node has been linked with each peer, by its id."""
+    node, _, now = context
+    return {
+        node_id.hex(): now.wall_ms - int((now.mono_s - link.began.mono_s) * 1000)
+        for node_id, link in node.links.items()
+    }
 
 
 def _parsed(pattern: str) -> Pattern:
@@ -90,7 +109,8 @@ def _recorder(context: Context, name: str) -> History:
         raise Refused("this node keeps no history: it runs with --memory")
     if not recorder.keep_ms:
         raise Refused('this node keeps no history: history.keep is "0"')
-    if model is not None and (model.data_type != Map.data_type or model.is_system):
+    is_other = model is not None and (model.data_type != Map.data_type or model.is_system)
+    if is_other or " " in name:  # the file has its marks under such names
         raise Refused(f"model {name} has no history: only users' maps do")
     return recorder
 
@@ -99,8 +119,11 @@ def _slot(rank: bytes, change: bytes) -> Slot:
     return parse(rank[:STAMP_BYTES] + change, Source(rank[STAMP_BYTES:]))
 
 
-def _row(node: Node, name: str, version: Version) -> HistoryRow:
-    """Return the change that has replaced a value. Its new value may be unknown."""
+def _row(node: Node, name: str, version: Version) -> tuple[HistoryRow, bool]:
+    """Return the change that has replaced a value, and whether it has written the same again.
+
+    Its new value may be unknown.
+    """
     old = _slot(version.version, version.change)
     writer = Source(version.successor[STAMP_BYTES:])
     rev = rev_text(timestamp_of(version.successor), writer)
@@ -111,7 +134,12 @@ def _row(node: Node, name: str, version: Version) -> HistoryRow:
         current = model.lookup(version.key)
         new = current if current is not None and current.rev == rev else None
     name_of = node.members.name_of
-    return HistoryRow(
+    is_repeat = new is not None and (new.kind, new.payload, new.expires_ms) == (
+        old.kind,
+        old.payload,
+        0,
+    )
+    row = HistoryRow(
         op=version.how,
         key=text_of(version.key),
         kind=KINDS[new.kind] if new else None,
@@ -124,3 +152,4 @@ def _row(node: Node, name: str, version: Version) -> HistoryRow:
         old_name=name_of(old.source),
         seen_ms=version.seen_ms,
     )
+    return row, is_repeat

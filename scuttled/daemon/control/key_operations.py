@@ -29,7 +29,7 @@ from scuttled.core.replica.change import (
 )
 from scuttled.core.replica.scuttlebutt import Scuttlebutt
 from scuttled.core.replica.slots import Slots
-from scuttled.core.replica.update import TICKS_PER_MS, source_text, timestamp_of
+from scuttled.core.replica.update import TICKS_PER_MS, TIMESTAMP_MAX, source_text, timestamp_of
 from scuttled.daemon.control.bulk_load import MODES, STEP_ENTRIES, Bulk
 from scuttled.daemon.control.operation import (
     NOTHING,
@@ -231,9 +231,17 @@ def _del_cost(fields: Fields) -> int:
 
 @control_operation(writes=Map.data_type, cost=_del_cost, may_wait=True)
 def del_(
-    context: Context, *, keys: Sequence[Any], model: str = DEFAULT_MODEL, if_rev: str = ""
+    context: Context,
+    *,
+    keys: Sequence[Any],
+    model: str = DEFAULT_MODEL,
+    if_rev: str = "",
+    began: Annotated[int, between(0, TIMESTAMP_MAX)] = 0,
 ) -> Answer | Work:
-    """Delete keys. Return how many there were."""
+    """Delete keys. Return how many there were.
+
+    If a deletion takes several requests, `began` is the timestamp at which it began.
+    """
     node = context.node
     for key in keys:
         key_slot(key)  # raises if the key is not valid
@@ -244,16 +252,18 @@ def del_(
     assert isinstance(target, Map)
     if if_rev:
         _check_rev("deleted", keys[0], if_rev, target.find(keys[0], context.now.wall_ms))
+    first = began or node.author.hlc.peek(context.now.wall_ms)
     if len(keys) > STEP_ENTRIES:
-        return _delete_many(context, target, keys)
-    count = target.discard_all(keys, context.now.wall_ms)
+        return _delete_many(context, target, keys, first)
+    if count := target.discard_all(keys, context.now.wall_ms):
+        context.note_bulk(model, first)
     node.accepted(target)
     # An earlier deletion may not be on disk yet. Without keys, any earlier write is meant.
     has_deletion = not keys or any(map(target.entry, (CLEAR, *map(key_slot, keys))))
     return Answer({"count": count}, (target, target.log.end) if has_deletion else None)
 
 
-def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:
+def _delete_many(context: Context, model: Map, keys: Sequence[str], first: int) -> Work:
     """Delete keys in steps, so that the daemon does other work in between. They are saved
     together."""
     count = 0
@@ -263,6 +273,8 @@ def _delete_many(context: Context, model: Map, keys: Sequence[str]) -> Work:
                 yield None
             count += model.discard_all(keys[start : start + STEP_ENTRIES], context.now.wall_ms)
             context.node.accepted(model)
+        if count:
+            context.note_bulk(model.name, first)
     return Answer({"count": count}, (model, model.log.end))
 
 

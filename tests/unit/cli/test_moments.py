@@ -39,6 +39,9 @@ def noon_in_berlin(monkeypatch):
         ("2026-07-01", "2026-07-01T00:00+02:00"),
         ("2026-07-01 10:00", "2026-07-01T10:00+02:00"),
         ("2026-07-01t10:00:00.5z", "2026-07-01T10:00:00.5Z"),
+        ("2026-07-01T10", "2026-07-01T10:00+02:00"),
+        ("2026-07-01T103015,5-0500", "2026-07-01T10:30:15.5-05:00"),
+        ("2026-07-01 10:30:15 +0100", "2026-07-01T10:30:15+01:00"),
         ("1790000000123", "2026-09-21T14:13:20.123Z"),
     ],
 )
@@ -63,4 +66,23 @@ def test_a_revision_includes_its_own_write():
 )
 def test_an_ambiguous_or_invalid_moment_is_refused(text):
     with pytest.raises(UsageError, match="is not a moment"):
+        parse_moment(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(f"2026-07-01 {time}" for time in ("10.30", "10,30", "10:30.5", "1030.5", "10-15")),
+        *("10:30.5", "10:30:15:20", "2026-07-01+02:00", "2026-07-01-02:00"),
+        *("202607011030", "20260701103000"),
+    ],
+)
+def test_what_python_would_misread_is_refused(text):
+    with pytest.raises(UsageError, match="is not a moment"):
+        parse_moment(text)
+
+
+@pytest.mark.parametrize("text", ["02:30", "2026-10-25 02:30", "2026-03-29T02:30"])
+def test_a_local_time_that_occurs_twice_or_never_needs_a_zone(text):
+    with pytest.raises(UsageError, match=r"T02:30:00\+0[12]00 or 2026"):
         parse_moment(text)
