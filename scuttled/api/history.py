@@ -88,14 +88,24 @@ def newest_first(rows: Iterable[HistoryRow]) -> list[HistoryRow]:
 class Pages:
     """Collects the answers to `history`: `while fields := pages.request(): pages.add(answer)`."""
 
-    def __init__(self, model: str, pattern: str, limit: int | None = None, **query: int) -> None:
+    def __init__(
+        self,
+        model: str,
+        pattern: str,
+        limit: int | None = None,
+        *,
+        repeats: bool = False,
+        **query: int,
+    ) -> None:
         self.rows: list[HistoryRow] = []  # the last recorded first
         self.repeats: list[HistoryRow] = []  # with `repeats=True`: writes of the same value
         self.since_ms = 0  # the node has recorded all that it saw replaced since then
         self.limit = limit
         self.has_more = True
         self._is_sparse = bool({"*", "?"} & {*pattern})
-        self._fields: Fields = {"model": model, "pattern": pattern, **query}
+        self._fields: dict[str, Any] = {"model": model, "pattern": pattern, **query}
+        self._fields["repeats"] = not query.get("at")  # a repeat has the value of its time, too
+        self._keeps_repeats = repeats
 
     def request(self) -> Fields | None:
         """Return the fields of the next request, or None if all rows are there."""
@@ -108,7 +118,8 @@ class Pages:
 
     def add(self, answer: Fields) -> None:
         self.rows += map(HistoryRow.of, answer["rows"])
-        self.repeats += map(HistoryRow.of, answer.get("repeats", ()))
+        if self._keeps_repeats:
+            self.repeats += map(HistoryRow.of, answer.get("repeats", ()))
         self._is_sparse |= self.limit is not None and len(self.rows) < self.limit
         self.since_ms = answer["since_ms"]
         self.has_more = bool(answer["next"])

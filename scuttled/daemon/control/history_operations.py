@@ -46,6 +46,7 @@ def history(
 ) -> Work:
     """Return a page of replaced values, the last recorded first. `next` is `before` of the next.
 
+    With `repeats`, writes of the same value come apart from the rows, in a field of that name.
     `rev` is a revision at or after all updates so far, and before all later writes of this node.
     """
     node = context.node
@@ -73,7 +74,7 @@ def history(
         last = version.id
         if match(version.key):
             row, is_repeat = _row(node, model, version)
-            (repeated if is_repeat and not at else rows).append(row)
+            (repeated if is_repeat and repeats else rows).append(row)
             size += len(version.change) + len(row.value or b"")
     if repeats:
         fields["repeats"] = repeated
