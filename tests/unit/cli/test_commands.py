@@ -40,7 +40,12 @@ def test_ls_requests_values_only_if_shown_and_del_works_in_batches(daemon, scutt
     for number in range(1200):
         daemon.put(f"k/{number}", b"")
     assert scuttled("del", "--prefix", "k/", "--yes").err == "1,200 keys deleted from default\n"
-    assert [len(request["keys"]) for request in daemon.asked("del")] == [500, 500, 200]
+    assert [len(request["keys"]) for request in daemon.asked("del")] == [1200]
+    daemon.answers["history"] = lambda request: [error(2, "unknown operation 'history'")]
+    for number in range(300):
+        daemon.put(f"k/{number:04000}", b"")
+    assert scuttled("del", "--prefix", "k/", "--yes").err == "300 keys deleted from default\n"
+    assert [len(request["keys"]) for request in daemon.asked("del")[1:]] == [261, 39]
 
 
 def test_ls_counts_with_a_daemon_of_an_older_release(daemon, scuttled):
