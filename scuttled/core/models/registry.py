@@ -9,7 +9,7 @@ To add one, write a module NAME.py here with a class `Name`, and add it to:
     data-types.md             the table and a section; `Name` to the list in library.md
 
 Export and import need no change: they copy its updates. For a state that people can read, see
-tools/backup/import_models.py and tools/backup/model_changes.py.
+tools/backup/model_states.py and tools/backup/model_changes.py.
 
 In a slot the latest write wins. If writes must be combined, give each source its own slot, as
 `counter` does. A payload comes from a peer and may be anything. Check it as `counter` does, or one
