@@ -117,4 +117,4 @@ class Source:
 
 def _excerpt(text: str) -> str:
     text = text[: EXCERPT_CHARS_MAX + 3].rstrip("\r\n")
-    return repr(text[:EXCERPT_CHARS_MAX] + "…" * (len(text) > EXCERPT_CHARS_MAX))
+    return repr(text[:EXCERPT_CHARS_MAX] + "…" if len(text) > EXCERPT_CHARS_MAX else text)
