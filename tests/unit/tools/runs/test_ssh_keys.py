@@ -1,18 +1,24 @@
 """Keys of OpenSSH, as people save and paste them."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from support.runs import ssh_key
 
-from scuttled.cli.commands.run.ssh_keys import read_private_key, read_signers
+from scuttled.cli.commands.run.run import _passphrase
 from scuttled.cli.context import Invocation
 from scuttled.errors import ScuttledError
+from scuttled.tools.runs.ssh_keys import read_private_key, read_signers
+
+
+def read_key(source, environ):
+    return read_private_key(source, environ, partial(_passphrase, Invocation(environ)))
 
 
 def is_accepted(source, signers, **environ):
-    signature = read_private_key(source, Invocation(environ))(b"order")
+    signature = read_key(source, environ)(b"order")
     return any(is_valid(signature, b"order") for is_valid in read_signers(signers)[0].values())
 
 
@@ -51,7 +57,7 @@ def test_an_error_names_its_cause_and_never_shows_the_key(tmp_path):
     }
     for source, cause in causes.items():
         with pytest.raises(ScuttledError, match=cause) as raised:
-            read_private_key(source, Invocation({"CUT": text[:200]}))
+            read_key(source, {"CUT": text[:200]})
         assert text.splitlines()[1] not in str(raised.value)
 
 
