@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from scuttled.api.rows import latest
-from scuttled.api.runs import BAD, GOOD, Result, State, is_name, last_run, tally
+from scuttled.api.runs import BAD, Result, State, is_name, last_run, outcome, tally
 from scuttled.api.status import MemberRow
 
 
@@ -29,8 +29,6 @@ def summaries(parts: Iterable[list[list[Any]]], members: list[MemberRow]) -> lis
             continue
         failed = [each for each in results if each.state in BAD]
         missing = [each for each in results if each.state in (State.UNKNOWN, State.SKIPPED)]
-        is_ok = all(each.state in GOOD for each in results)
-        state = "failed" if failed else "ok" if is_ok else "incomplete"
         origin = (run.run, run.payload, run.by, run.began_ms)
-        found.append(RunSummary(name, *origin, state, tally(results), failed + missing))
+        found.append(RunSummary(name, *origin, outcome(results), tally(results), failed + missing))
     return found

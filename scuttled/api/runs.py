@@ -5,8 +5,10 @@ They are JSON objects in an ordinary map:
     NAME              a `Run`: the targets of the last run, for those who look at it later
     NAME/NODE         a `Report`, written by the listener of that machine
     NAME/NODE/order   an `Order`, written by `run`
+    NAME/unstarted    a `Run` that was refused before its first order; the next run deletes it
 
-Any member can write them, so `unpack` checks each field. tools/runs has the rules of both ends.
+Any member can write them, so `unpack` checks each field. It ignores unknown ones, so a later
+release can add some. tools/runs has the rules of both ends.
 """
 
 import json
@@ -25,9 +27,15 @@ from scuttled.util.strict_json import read_object
 MODEL = "scuttled-runs"
 NAMES_MAX = 100  # for which the listeners of one machine take orders
 PAYLOAD_BYTES_MAX = 4096
-OUTPUT_BYTES_MAX = 1024  # the end of a failed command's output
+OUTPUT_BYTES_MAX = 1024  # the end of a command's output
 ORDER_S = 120.0  # lifetime of an order; twice the difference that clocks may have
 PROGRESS_S = 20.0  # interval at which a listener reports that its command still runs
+FINGERPRINT_CHARS = 12  # of the SHA-256 of a key, in base64 as ssh-keygen prints it
+
+# What `Report.signers` has in place of fingerprints. A listener of 0.4.0 publishes "".
+ANYONE = "anyone"  # orders need no signature
+NOBODY = "nobody"  # its file has no usable key
+UNLISTED = "unlisted"  # too many keys to publish
 
 _NAME = re.compile(r"\w[\w.:-]{0,63}", re.ASCII)
 _COLOR = re.compile(r"\x1b(\[[\d;]*[mK]|\(B)")
@@ -54,6 +62,15 @@ def order_key(name: str, node: str) -> str:
     return f"{name}/{node}/order"
 
 
+def unstarted_key(name: str) -> str:
+    return f"{name}/unstarted"
+
+
+def is_same_model(one: str, other: str) -> bool:
+    """Return False if a run and a listener have each named a model, and not the same one."""
+    return not (one and other) or one == other
+
+
 def digest_of(payload: bytes) -> str:
     return sha256(payload).hexdigest()[:16]
 
@@ -72,7 +89,7 @@ class State(StrEnum):
     WAITING = "waiting"  # for its turn
     READY = "ready"  # in a dry run
     NOT_STARTED = "not started"  # it got no order, and will get none
-    SKIPPED = "skipped"  # left out by --skip-down
+    SKIPPED = "skipped"  # left out by --skip-down or --except
 
 
 GOOD = (State.OK, State.DONE, State.SKIPPED)
@@ -85,6 +102,7 @@ REFUSALS = {
     "signature": "the order is not signed by a key in its file of signers",
     "signers": "its file of signers has no usable key",
     "selector": "its own name and labels do not match --to",
+    "model": "its listener has another -m",
     "late": "the order arrived after its deadline; check the clocks",
     "ticket": "its listener has restarted, or has taken another order",
 }
@@ -102,6 +120,7 @@ class Order(NamedTuple):
     deadline_ms: int = 0
     payload: bytes = b""
     signature: bytes = b""
+    model: str = ""  # the -m of the run; not signed, since 0.4.0 has to check the same bytes
 
     def signed_bytes(self, name: str, node: str) -> bytes:
         """Return what is signed. Each field has its length, so no two orders share these bytes."""
@@ -119,10 +138,14 @@ class Report(NamedTuple):
     state: str = ""  # running, ok, failed or interrupted
     code: int = 0  # exit code of the command
     ms: int = 0  # for how long it has run
-    output: str = ""  # only after a failure
+    output: str = ""  # after a success only if the listener shares that
     signer: str = ""  # the key that signed the order, if the listener checks that
     refused_run: str = ""  # a later run whose order it did not take
     refusal: str = ""  # why, as a key of REFUSALS
+    # The options of the listener, as advice for operators. It never decides by these copies.
+    signers: str = ""  # fingerprints, separated by spaces
+    model: str = ""  # its -m
+    restart_ms: int = 0  # for how long it may be away while its command runs
 
     def answers(self, order: Order) -> bool:
         """Return True if an order was taken or refused by this report, or is none at all."""
@@ -137,12 +160,31 @@ class Run(NamedTuple):
     by: str = ""  # the operator's machine
     began_ms: int = 0
     machines: list[Any] = []  # noqa: RUF012  (node, name and state of each)
+    model: str = ""  # its -m
+    signer: str = ""  # the fingerprint of the operator's key
+    resumable: list[Any] = []  # noqa: RUF012  (earlier runs whose successes --resume may use)
+    others: list[Any] = []  # noqa: RUF012  (node and name of earlier targets that it has left out)
 
 
-V = TypeVar("V", Order, Report, Run)
+class Job(NamedTuple):
+    """An order that a listener has taken. It is never replicated, but may be in a local file."""
+
+    name: str = ""
+    node: str = ""  # the id under which the operator waits for the result
+    run: str = ""
+    payload: bytes = b""
+    signer: str = ""
+    by: str = ""  # the machine that wrote the order
+    rev: str = ""
+    attempt: int = 0
+    ms: int = 0  # for how long it had run
+    seen_ms: int = 0  # at this time
 
 
-def pack(value: Order | Report | Run) -> bytes:
+V = TypeVar("V", Order, Report, Run, Job)
+
+
+def pack(value: Order | Report | Run | Job) -> bytes:
     """Return the JSON of a value, without empty fields, and with bytes in hex."""
     fields = {name: field for name, field in value._asdict().items() if field}
     return json.dumps(fields, separators=(",", ":"), default=bytes.hex).encode()
@@ -213,21 +255,42 @@ def last_run(
     `values` has the keys of the model, or those of this name.
     """
     run = unpack(Run, values.get(name))
+    reports = {node: unpack(Report, values.get(report_key(name, node))) for node in targets_of(run)}
+    return run, results_of(name, run, reports, members)
+
+
+def targets_of(run: Run) -> dict[str, Result]:
+    """Return the table in the record of a run, by node id."""
     results = {}
     for machine in run.machines if run.run else ():
         match machine:
             case [str(node), str(label), str(state)] if state in [*State]:
                 results[one_line(node)] = Result(one_line(label), one_line(node), State(state))
+    return results
+
+
+def results_of(
+    name: str, run: Run, reports: Mapping[str, Report], members: Iterable[MemberRow]
+) -> list[Result]:
+    """Return the table of a run, completed by those `reports` that are about it, by node id."""
+    results = targets_of(run)
     listening = {each["node"] for each in members if is_up(each) and name in each.get("orders", ())}
     for node, result in results.items():
-        report = unpack(Report, values.get(report_key(name, node)))
-        result = result.reported(report, run.run) or result
+        result = result.reported(reports.get(node, Report()), run.run) or result
         if result.state is State.WAITING:  # the run goes on, or was killed
             result = result.becoming(State.UNKNOWN, "no report; it may not have had its turn")
         elif result.state is State.RUNNING and node not in listening:
             result = result.becoming(State.UNKNOWN, "it has started, but its listener is gone")
         results[node] = result
-    return run, [*results.values()]
+    return [*results.values()]
+
+
+def outcome(results: Iterable[Result]) -> str:
+    """Return ok, failed, or incomplete: the run goes on, or was given up."""
+    states = {result.state for result in results}
+    if states & {*BAD}:
+        return "failed"
+    return "ok" if states <= {*GOOD} else "incomplete"
 
 
 def last_line(output: str) -> str:

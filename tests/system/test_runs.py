@@ -198,6 +198,7 @@ def test_a_rule_takes_only_orders_with_a_listed_key_also_after_a_kill(fleet, tmp
     assert last_states(deploy("v2", "--key", other)) == {"a": "refused"}
     fingerprint = run_program("ssh-keygen", "-l", "-f", f"{key}.pub")[1].split()[1]
     assert fingerprint[:19] in deploy("v3", "--key", key)
+    until(lambda: fingerprint[:19] in daemon.log(), "the signer in the log")
     daemon.kill9()
     daemon.start()
     assert last_states(deploy("v4", "--key", key)) == {"a": "ok"}

@@ -64,7 +64,7 @@ class ResultTable:
         self.clear()
         output.write(self._table(results, lists_all=lists_all or invocation.verbose > 0))
         for result in results if invocation.verbose else ():
-            for line in result.output.splitlines() if result.state in BAD else ():
+            for line in result.output.splitlines() if result.state in (State.OK, *BAD) else ():
                 output.line(f"{result.machine}: {line.expandtabs()}")
         for signer, count in Counter(each.signer for each in results if each.signer).items():
             sentence = f"signed by {signer}, checked on {counted(count, 'machine')}"

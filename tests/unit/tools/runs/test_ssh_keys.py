@@ -14,7 +14,7 @@ from scuttled.tools.runs.ssh_keys import read_private_key, read_signers
 
 
 def read_key(source, environ):
-    return read_private_key(source, environ, partial(_passphrase, Invocation(environ)))
+    return read_private_key(source, environ, partial(_passphrase, Invocation(environ)))[1]
 
 
 def is_accepted(source, signers, **environ):
@@ -68,3 +68,13 @@ def test_a_signer_with_options_is_reported_and_not_accepted(tmp_path):
     assert is_accepted(one, first)
     assert not is_accepted(two, first)
     assert read_signers(first)[1].startswith("line 4 of")
+
+
+@pytest.mark.parametrize("junk", ["é", "\u200b", "=", "!", " \x1b[2J", "A"])
+def test_a_damaged_line_leaves_the_other_signers_usable(tmp_path, junk):
+    (one, first), (_, second) = ssh_key(tmp_path / "one"), ssh_key(tmp_path / "two")
+    line = Path(second).read_text().strip()
+    damaged = [f"{line[:at]}{end}" for at in range(len(line)) for end in (junk, junk + line[at:])]
+    Path(first).write_text("\n".join([*damaged, Path(first).read_text()]))
+    assert is_accepted(one, first)
+    assert "\x1b" not in "".join(read_signers(first)[0])
