@@ -3,10 +3,17 @@
 The daemon judges its own standing (api/standing). A node that is joining or lost is *blank*: all
 keys of its cluster look absent. But a joining node may also be the first of its cluster, which has
 to keep working. So a blank state is used with a warning, unless that would destroy something.
+
+It would if a file has data that this node never had. So each file records whose state it was made
+from, in the extended attribute `user.scuttled.origin`: "1 cluster", or "1 " and the id of a node
+without a cluster's state. The 1 is the format. A file without it, such as that of a package, is
+replaced only if the node has something to put in its place.
 """
 
+import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from enum import Enum, auto
 
 from scuttled.api.limits import READY_WAIT_S
@@ -15,16 +22,18 @@ from scuttled.client.client import Client
 from scuttled.errors import TimedOut
 from scuttled.tools.caller import Caller
 
-RETRY_S = 0.25  # between two questions to a daemon that is not ready
+NEVER_HAD = "it has data that this node never had"
+_RETRY_S = 0.25  # between two questions to a daemon that is not ready
+_ORIGIN_ATTRIBUTE = "user.scuttled.origin"
+_OF_CLUSTER = b"1 cluster"
 
 
 class Need(Enum):
     """What a command needs of the state."""
 
-    ANY = auto()  # it shows what is there, at once
+    ANY = auto()  # it takes what is there, at once
     READY = auto()  # it waits until the daemon is ready, which a joining one is after a while
     CLUSTER = auto()  # the same, and then it fails if the node is blank
-    WRITE = auto()  # the state decides a write, so it waits as the daemon holds such writes
 
 
 def require_state(
@@ -35,19 +44,14 @@ def require_state(
     undone: str = "nothing was done",
     wait_s: float | None = None,
     would_lose: Callable[[Readiness], bool] = lambda readiness: False,
-) -> None:
+) -> Readiness:
     """Return when the state may be used, after a warning if it is not that of the cluster.
 
     `would_lose` is asked only about a node without its cluster's state. It returns True if a file
-    that the command replaces has data that this node never had.
+    that the command replaces has data that this node never had. Then even ANY waits, and may fail.
 
     Raises TimedOut with a message that begins with `undone`, at the latest after `wait_s`.
     """
-    if need is Need.WRITE:
-        limit = {"ready_ms": round(wait_s * 1000)} if wait_s else {}
-        if warning := client.request("model_list", for_write=True, **limit).get("warning"):
-            caller.warn(warning)
-        return
 
     def is_at_risk() -> bool:
         return not readiness.standing.has_state and would_lose(readiness)
@@ -56,23 +60,30 @@ def require_state(
     if need is not Need.ANY or is_at_risk():
         deadline_s = time.monotonic() + (wait_s or READY_WAIT_S)
         while not readiness.is_ready and time.monotonic() < deadline_s:
-            time.sleep(RETRY_S)
+            time.sleep(_RETRY_S)
             readiness = read_readiness(client)
-        is_blank = readiness.standing in (Standing.JOINING, Standing.LOST)
-        hint = "scuttled status"
+        why = readiness.missing or "it knows of no cluster"
         if not readiness.is_ready:
-            raise TimedOut(
-                f"{undone}: the daemon has not caught up: {readiness.missing}", hint=hint
-            )
-        if need is Need.CLUSTER and is_blank:
-            message = f"{undone}: this node does not know its cluster: {readiness.missing}"
-            raise TimedOut(message, hint=hint)
+            raise TimedOut(f"{undone}: the daemon has not caught up: {why}", hint="scuttled status")
+        if need is Need.CLUSTER and readiness.standing in (Standing.JOINING, Standing.LOST):
+            message = f"{undone}: this node does not know its cluster: {why}"
+            raise TimedOut(message, hint="scuttled status")
         if is_at_risk():
-            why = readiness.missing or "it knows of no cluster"
-            message = f"{undone}: it has data that this node never had: {why}"
-            raise TimedOut(message, hint="to use the state of this node, move the file away")
+            hint = "to use the state of this node, move the file away"
+            raise TimedOut(f"{undone}: {NEVER_HAD} ({why})", hint=hint)
     if need is not Need.ANY or not readiness.standing.has_state:
         report_missing(caller, readiness)
+    return readiness
+
+
+def await_write(client: Client, caller: Caller, wait_s: float | None) -> None:
+    """Wait until the state may decide a write. Raises TimedOut, or may warn.
+
+    The daemon holds this request as it holds the writes themselves (daemon/control/readiness).
+    """
+    limit = {"ready_ms": round(wait_s * 1000)} if wait_s else {}
+    if warning := client.request("model_list", for_write=True, **limit).get("warning"):
+        caller.warn(warning)
 
 
 def read_readiness(client: Client) -> Readiness:
@@ -86,3 +97,53 @@ def report_missing(caller: Caller, readiness: Readiness) -> None:
         say = caller.warn if readiness.standing is Standing.LOST else caller.note
         message = "continuing with the state of this node, which has not caught up"
         say(f"{message}: {readiness.missing}")
+
+
+# --- files that were made from a state ---
+
+
+class Origin(Enum):
+    """Where the data of a file is from, for a node that lacks its cluster's state."""
+
+    NOTHING = auto()  # there is no file, or it has nothing that its replacement lacks
+    THIS_NODE = auto()
+    ELSEWHERE = auto()  # a state that this node does not hold
+    UNKNOWN = auto()
+
+
+def is_precious(origin: Origin, readiness: Readiness, *, has_data: bool) -> bool:
+    """Return True if a node without its cluster's state must not replace a file.
+
+    `has_data` is True if the node holds, or has deleted, any of what the file is made from.
+    """
+    if origin is Origin.NOTHING or readiness.may_be_last:
+        return False
+    if readiness.standing is Standing.LOST:
+        return True
+    if readiness.standing is Standing.ALONE:  # it may be a first machine with a new disk
+        return origin is Origin.ELSEWHERE and not has_data
+    return origin is Origin.ELSEWHERE or (origin is Origin.UNKNOWN and not has_data)
+
+
+def read_origin(path: str, client: Client) -> Origin:
+    """Return the origin that a file has recorded."""
+    origins = {_OF_CLUSTER: Origin.ELSEWHERE, _of_node(client): Origin.THIS_NODE}
+    return origins.get(_read_attribute(path), Origin.UNKNOWN)
+
+
+def record_origin(path: str, client: Client, readiness: Readiness) -> None:
+    """Record that a file was made from the daemon's state, if its file system allows that."""
+    value = _OF_CLUSTER if readiness.standing.has_state else _of_node(client)
+    if os.path.isfile(path) and _read_attribute(path) != value:
+        with suppress(OSError, AttributeError):  # AttributeError: it is not Linux
+            os.setxattr(path, _ORIGIN_ATTRIBUTE, value)
+
+
+def _of_node(client: Client) -> bytes:
+    return f"1 {client.hello()['node']}".encode()
+
+
+def _read_attribute(path: str) -> bytes:
+    with suppress(OSError, AttributeError):
+        return os.getxattr(path, _ORIGIN_ATTRIBUTE)
+    return b""

@@ -82,6 +82,7 @@ def hello(
             f"the daemon {oldest} to {newest}",
             hint="client and daemon have different versions: scuttled version",
         )
+    node.catch_up.check(context.now)
     return Answer(
         {
             "protocol": common,
@@ -92,6 +93,7 @@ def hello(
             "cluster": node.settings.cluster,
             "namesakes": sorted(node.members.namesakes()),
             "types": {name: issubclass(cls, Slots) for name, cls in MODELS.items()},
+            "standing": node.catch_up.standing.value,
         }
     )
 
