@@ -5,9 +5,10 @@ import subprocess
 import pytest
 
 from scuttled.api.rows import ChangeRow
-from scuttled.cli.commands.render.rendered_file import RenderedFile
 from scuttled.cli.context import Invocation
+from scuttled.cli.output import say
 from scuttled.errors import DataError, UsageError
+from scuttled.tools.render.rendered_file import RenderedFile
 from scuttled.tools.scripts import check_program, line_ends_note
 from scuttled.tools.signals import DeferredSignals
 from scuttled.tools.watch.handler import Handler
@@ -69,7 +70,9 @@ def test_a_failed_run_names_the_line_ends(script, capfd, before):
 def test_a_failed_check_names_the_line_ends(script, tmp_path):
     check = script(b"#!/bin/sh\r\n") + " {}"
     with pytest.raises(DataError, match=r"x\.sh has Windows line ends"):
-        RenderedFile(f"{tmp_path}/out", Invocation({}), DeferredSignals(), check=check).put(b"")
+        RenderedFile(f"{tmp_path}/out", Invocation({}), DeferredSignals(), say, check=check).put(
+            b""
+        )
 
 
 def test_other_failures_get_no_note(script):

@@ -1,1 +1,0 @@
-"""`scuttled render`: the command, its templates, and the file that it replaces."""
