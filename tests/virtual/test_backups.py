@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from scuttled.cli.commands.backup import export
 from scuttled.core.replica.change import CLEAR
 from scuttled.daemon.control import bulk_load, key_operations
 from scuttled.daemon.control.requests import OPERATIONS
+from scuttled.tools.backup import export
 
 FAR_MS = 4_000_000_000_000  # in the year 2096
 STRAY = b"\x90".decode("utf-8", "surrogateescape")

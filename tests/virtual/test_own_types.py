@@ -8,8 +8,8 @@ from support.own_types import ENV
 from support.waiting import until
 
 from scuttled import Scuttlebutt, operation
-from scuttled.cli.commands.backup import export
 from scuttled.core.models.registry import MODELS
+from scuttled.tools.backup import export
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from scuttled.api.rows import KeyRow
-from scuttled.cli.commands.backup.export import ExportLines
 from scuttled.errors import DataError
+from scuttled.tools.backup.export import ExportLines
 from scuttled.tools.backup.formats import json as import_json
 from scuttled.tools.backup.formats import source as import_source
 from scuttled.tools.backup.formats import text as import_text
