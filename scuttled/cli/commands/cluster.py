@@ -208,7 +208,7 @@ def members(
         scuttled members -j
         scuttled members web,zone=eu || echo 'there is none'
     """
-    rows: list[MemberRow] = invocation.request("members")["members"]
+    rows: list[MemberRow] = invocation.read("members")["members"]
     selected = select(selectors, rows)
     nodes = {member["node"] for each in selected.values() for member in each}
     if nodes or not selectors:
@@ -288,6 +288,7 @@ def verify(
     deadline = time.monotonic() + timeout_s
     model = invocation.named_model
     with invocation.connect() as client:
+        invocation.check_state(client)
         if repair:
             wait_ms = int(timeout_s * 1000)
             client.request("verify", wait_s=None, model=model, repair=True, wait_ms=wait_ms)

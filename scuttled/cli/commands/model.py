@@ -31,7 +31,7 @@ def ls(invocation: Invocation) -> None:
         scuttled model ls -j
     """
     invocation.show(
-        sorted(invocation.request("model_list")["models"], key=lambda model: str(model["name"])),
+        sorted(invocation.read("model_list")["models"], key=lambda model: str(model["name"])),
         {
             "NAME": "name",
             "TYPE": "type",
@@ -83,7 +83,7 @@ def info(invocation: Invocation, name: str | None = argument("[NAME]", complete=
         scuttled model info
         scuttled model info default -j
     """
-    details = invocation.request("model_info", model=name or invocation.model)
+    details = invocation.read("model_info", model=name or invocation.model)
     if invocation.json:
         output.emit(details)
         return
