@@ -24,6 +24,7 @@ from scuttled.util.backoff import Backoff
 
 HELD_S = 0.25  # between two questions to a daemon that is not ready
 STANDING_S = 5.0  # the same for a daemon that is ready, and has no cluster's state
+_LISTING_S = 2.0  # a daemon that knows the services lists them within this time
 
 
 class Debounce:
@@ -160,7 +161,8 @@ class Schedule:
 
     def await_services(self, now: float) -> None:
         if self.phase is not Phase.WAITING:  # they may have been asked for just now
-            self._report_at[Phase.WAITING] = now + BEHIND_S
+            earliest = self._report_at.get(Phase.WAITING, now)
+            self._report_at[Phase.WAITING] = max(earliest, now + _LISTING_S)
         self._end(now, Phase.WAITING, inf)
 
     def broke(self, now: float, error: str) -> bool:

@@ -65,11 +65,12 @@ NEXT_STEPS = {
     ),
     "a kept file is tried seldom": ([(0, "keep")], Phase.KEPT, Step.RENDER, 5),
     "and reported if that lasts": ([(10, "keep")], Phase.KEPT, Step.REPORT, 10),
-    "services have time from their first use": (
-        [(35, "await_services")], Phase.WAITING, Step.RENDER, 45
+    "services have time after a start": ([(0, "await_services")], Phase.WAITING, Step.RENDER, 10),
+    "and from their first use": (
+        [(35, "await_services")], Phase.WAITING, Step.RENDER, 37
     ),
     "and are reported afterwards": (
-        [(35, "await_services"), (45, "await_services")], Phase.WAITING, Step.REPORT, 45
+        [(35, "await_services"), (37, "await_services")], Phase.WAITING, Step.REPORT, 37
     ),
     "an error backs off": (
         [(0, "broke", "e"), (10, "broke", "e")], Phase.BROKEN, Step.RENDER, 30
