@@ -194,7 +194,8 @@ class View:
         """Return why earlier targets are none now, unless the operator has evidently meant that."""
         if all(selector and self._is_named(node, selector) for node, selector in selectors.items()):
             return {}
-        is_new_model = all(record.model != self.model for record in self.records)
+        # A run without a model, such as one of 0.4.0, was meant for all its targets.
+        is_new_model = all(record.model not in ("", self.model) for record in self.records)
         last = {node for record in self.records for node in runs.targets_of(record)}
         missed = {}
         for node in sorted(others):

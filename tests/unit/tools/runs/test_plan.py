@@ -118,6 +118,13 @@ def test_a_listener_of_an_earlier_release_is_named_in_a_run_with_a_model():
     assert "ignores -m" in said(view_of(Report("t"), model="staging"))
 
 
+@pytest.mark.parametrize(("last_model", "is_named"), [("", True), ("a", True), ("b", False)])
+def test_a_target_that_the_model_leaves_out_is_named(last_model, is_named):
+    reports = [IDLE._replace(model=each) for each in "ab"]
+    view = view_of(*reports, records=[record("r", "2", model=last_model)], model="a")
+    assert ("a target before: web2 (listens with another -m)" in said(view)) == is_named
+
+
 def test_a_machine_that_is_back_with_a_new_id_is_not_left_out():
     assert said(view_of(IDLE, records=[Run("a", machines=[["9", "web1", "ok"]])])) == ""
 
