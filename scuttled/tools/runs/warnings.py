@@ -49,6 +49,7 @@ def _about_listeners(view: View, plan: Plan) -> Iterator[str]:
     signer = plan.request.signer
     machines: dict[str, list[str]] = {}  # by warning
     models = set()
+    uses_models = any(view.report(node).model for node in view.members)
     for result in plan.results:
         if result.state is not State.WAITING:
             continue
@@ -62,6 +63,8 @@ def _about_listeners(view: View, plan: Plan) -> Iterator[str]:
             found.append("the keys of the listener are not known")
         if view.model and not report.signers:
             found.append("a listener of an earlier release ignores -m")
+        elif view.model and uses_models and not report.model:
+            found.append(f"a listener without -m also takes this run for {view.model}")
         for warning in found:
             machines.setdefault(warning, []).append(result.machine)
     for warning, names in machines.items():

@@ -125,6 +125,12 @@ def test_a_target_that_the_model_leaves_out_is_named(last_model, is_named):
     assert ("a target before: web2 (listens with another -m)" in said(view)) == is_named
 
 
+@pytest.mark.parametrize(("other", "is_named"), [("staging", True), ("", False)])
+def test_a_listener_without_a_model_is_named_if_others_have_one(other, is_named):
+    view = view_of(IDLE, IDLE._replace(model=other), model="staging")
+    assert ("a listener without -m" in said(view)) == is_named
+
+
 def test_a_machine_that_is_back_with_a_new_id_is_not_left_out():
     assert said(view_of(IDLE, records=[Run("a", machines=[["9", "web1", "ok"]])])) == ""
 
