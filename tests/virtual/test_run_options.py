@@ -66,6 +66,13 @@ def test_resume_after_a_run_that_could_not_begin_runs_everywhere(site):
     assert site.run("main", "--resume", "--except=web2") == (0, ["ok", "skipped"])
 
 
+def test_resume_after_a_misspelt_target_runs_everywhere(site):
+    site.listen(site.webs[0])
+    site.run("main")
+    assert site.run("main", "--to", "wbe1") == (1, [])
+    assert site.run("main", "--resume") == (0, ["ok"])
+
+
 def test_a_hint_shows_its_own_run_and_the_list_has_all(site, tmp_path):
     key, signers = ssh_key(tmp_path / "key")
     site.listen(site.webs[0], "--signers", signers)

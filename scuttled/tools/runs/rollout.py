@@ -140,7 +140,7 @@ class View:
     def plan(self, request: Request) -> Plan:
         """Return what a run would do. Raises Refused, UsageError."""
         selectors, excepted = self.targets(request.to), self._select(request.excepted)
-        resumable = self._resumable(request)
+        resumable = self.resumable(request)
         digest = runs.digest_of(request.payload)
         results, doubts = [], {}
         for node in selectors:
@@ -164,7 +164,7 @@ class View:
         missed = self._missed(others.keys() - excepted.keys(), request, selectors)
         return Plan(request, results, selectors, doubts, others, missed, resumable)
 
-    def _resumable(self, request: Request) -> list[str]:
+    def resumable(self, request: Request) -> list[str]:
         """Return the earlier runs whose successes count during and after this one."""
         unstarted = runs.unpack(Run, self.values.get(runs.unstarted_key(self.name)))
         digest = runs.digest_of(request.payload)

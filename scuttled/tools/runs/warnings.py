@@ -33,6 +33,9 @@ def _about_targets(view: View, plan: Plan) -> Iterator[str]:
             yield f"no earlier run is known; left out without a listener: {format_names(unlisted)}"
     if plan.request.resume and not any(each.state is State.DONE for each in plan.results):
         yield "--resume leaves out no machine: none is ok in the last run with this payload"
+    elif plan.request.resume and all(each.state in runs.GOOD for each in plan.results):
+        # A try that has failed before it reached the daemon has left no record.
+        yield "--resume starts nothing: the last run that began with this payload is complete"
 
 
 def _about_payload(view: View, plan: Plan) -> Iterator[str]:

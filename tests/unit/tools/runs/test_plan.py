@@ -131,6 +131,11 @@ def test_a_listener_without_a_model_is_named_if_others_have_one(other, is_named)
     assert ("a listener without -m" in said(view)) == is_named
 
 
+def test_a_resume_that_has_nothing_to_do_says_so():
+    view = view_of(ok("a"), records=[record("a", "1")])
+    assert "starts nothing" in said(view, payload=b"main", resume=True)
+
+
 def test_a_machine_that_is_back_with_a_new_id_is_not_left_out():
     assert said(view_of(IDLE, records=[Run("a", machines=[["9", "web1", "ok"]])])) == ""
 
