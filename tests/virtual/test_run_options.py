@@ -73,6 +73,17 @@ def test_resume_after_a_misspelt_target_runs_everywhere(site):
     assert site.run("main", "--resume") == (0, ["ok"])
 
 
+def test_show_warns_of_a_refused_run_until_the_next_one(site):
+    site.listen(site.webs[0])
+    site.run("v1")
+    site.run("v2", "--to", "web2")
+    site.run("--show")
+    assert "this is an earlier run" in site.said
+    site.run("v2")
+    site.run("--show")
+    assert site.said == ""
+
+
 def test_a_hint_shows_its_own_run_and_the_list_has_all(site, tmp_path):
     key, signers = ssh_key(tmp_path / "key")
     site.listen(site.webs[0], "--signers", signers)

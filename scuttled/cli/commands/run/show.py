@@ -8,7 +8,7 @@ from scuttled.cli.context import Invocation
 from scuttled.errors import Exit, Refused
 from scuttled.tools.runs.records import PastRun
 from scuttled.tools.runs.rollout import exit_code
-from scuttled.tools.runs.runner import read_past_runs
+from scuttled.tools.runs.runner import has_refusal, read_past_runs
 from scuttled.util.formatting import clock_time
 
 _ID_CHARS = 8  # of a run, in the table
@@ -26,6 +26,8 @@ def show_runs(invocation: Invocation, name: str, run_id: str | None, *, earlier:
         found = [*filter(fits, read_past_runs(client, invocation, name, earlier=earlier))]
         if not (found or earlier) and (run_id or invocation.named_model):
             found = [*filter(fits, read_past_runs(client, invocation, name, earlier=True))]
+        if found and not (run_id or earlier) and has_refusal(client, name, invocation.named_model):
+            invocation.warn("the last try was refused and started nothing; this is an earlier run")
     if not found:
         which = f" with -m {invocation.named_model}" if invocation.named_model else ""
         which = f" with the id {run_id!r:.40}" if run_id else which
