@@ -131,9 +131,18 @@ class Child(Popen[bytes]):
 
     def end(self) -> None:
         """Stop the child and its descendants, and block until they are gone; see `stop_steps`."""
-        group = os.getpgrp() if self.shares_terminal else self.pid
-        for _ in self.stop_steps(_Family(self.pid, group, self._mark).find):
+        for _ in self.stop_steps(self._family().find):
             time.sleep(POLL_S)
+
+    def kill_all(self) -> None:
+        """Kill its group at once, and while the child runs, also descendants in other groups."""
+        for pid in self._family().find() if self.poll() is None else ():
+            with suppress(OSError):
+                os.kill(pid, signal.SIGKILL)
+        self.kill()
+
+    def _family(self) -> "_Family":
+        return _Family(self.pid, os.getpgrp() if self.shares_terminal else self.pid, self._mark)
 
 
 _children: WeakSet[Child] = WeakSet()

@@ -427,7 +427,7 @@ async def _run_command(
     finally:
         child.stdout.close()
         with suppress(PermissionError):  # it runs as another user, by sudo
-            child.kill()
+            child.kill_all()
         if guard is not None:
             guard.release(child)
         given_up_s = time.monotonic() + KILL_WAIT_S
