@@ -33,6 +33,9 @@ def _about_targets(view: View, plan: Plan) -> Iterator[str]:
             yield f"no earlier run is known; left out without a listener: {format_names(unlisted)}"
     if plan.request.resume and not any(each.state is State.DONE for each in plan.results):
         yield "--resume leaves out no machine: none is ok in the last run with this payload"
+    elif plan.request.resume and all(each.state in runs.GOOD for each in plan.results):
+        # A try that has failed before it reached the daemon has left no record.
+        yield "--resume starts nothing: the last run that began with this payload is complete"
 
 
 def _about_payload(view: View, plan: Plan) -> Iterator[str]:
@@ -49,6 +52,7 @@ def _about_listeners(view: View, plan: Plan) -> Iterator[str]:
     signer = plan.request.signer
     machines: dict[str, list[str]] = {}  # by warning
     models = set()
+    uses_models = any(view.report(node).model for node in view.members)
     for result in plan.results:
         if result.state is not State.WAITING:
             continue
@@ -62,6 +66,8 @@ def _about_listeners(view: View, plan: Plan) -> Iterator[str]:
             found.append("the keys of the listener are not known")
         if view.model and not report.signers:
             found.append("a listener of an earlier release ignores -m")
+        elif view.model and uses_models and not report.model:
+            found.append(f"a listener without -m also takes this run for {view.model}")
         for warning in found:
             machines.setdefault(warning, []).append(result.machine)
     for warning, names in machines.items():
