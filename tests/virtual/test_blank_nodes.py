@@ -229,6 +229,33 @@ def test_the_backup_of_a_single_machine_stays_when_that_has_lost_its_data(fleet,
     assert "precious" in out.read_text()
 
 
+@pytest.fixture(params=["export", "export --all-models"])
+def replaced(request, fleet, files):
+    """A single machine with a new disk, and the command that has made its backup."""
+    a, words = fleet.daemon("a"), [*request.param.split(), str(files["out"])]
+    for key in ("beat", "precious/1", "precious/2"):
+        a.cli("set", key, "1")
+    a.cli(*words)
+    a.stop()
+    lose_disk(a)
+    return a.start(), words
+
+
+def test_a_backup_stays_although_a_program_has_written_its_key_again(replaced, files):
+    a, words = replaced
+    a.cli("set", "beat", "2")
+    assert "never had" in a.fails(75, *words)
+    assert "precious" in files["out"].read_text()
+
+
+def test_a_machine_that_was_restored_from_a_backup_replaces_it(replaced, files):
+    a, words = replaced
+    a.cli("import", "--yes", str(files["out"]))
+    a.cli("del", "precious/1", "precious/2")
+    a.cli(*words)
+    assert "precious" not in files["out"].read_text()
+
+
 def test_a_new_render_keeps_a_good_file_until_the_state_is_back(fleet, files):
     b, cut_off = member(fleet)
     out = files["out"]

@@ -14,12 +14,13 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from hashlib import sha256
 from itertools import chain, islice
 from typing import Any
 
 from scuttled.api.json_form import parse_json, value_fields
-from scuttled.api.patterns import at_least
+from scuttled.api.patterns import at_least, escaped
 from scuttled.api.rows import KeyRow, latest
 from scuttled.api.standing import Readiness
 from scuttled.client.client import Client
@@ -42,6 +43,7 @@ _SURELY_FITS_BYTES = 100 << 10  # a model of this size fits into one answer, eve
 LINE_BYTES = 16 << 20  # a larger model has several lines, which limits the memory for one
 _UPDATE_BYTES = 32  # of an update in a line, besides its change
 _HEAD_BYTES = 64 << 10  # of an earlier export, which are read to see whose data it has
+_SAMPLE_KEYS = 100  # of these, which are looked up on the node
 
 
 class Export:
@@ -94,7 +96,11 @@ class Export:
         if not self._is_file:
             return False
         origin = _origin(self._path, self._client)
-        has_data = any(map(self._has_data, self._client.request("model_list")["models"]))
+        models = self._client.request("model_list")["models"]
+        has_data = any(map(self._has_data, models))
+        if has_data and origin is state.Origin.ELSEWHERE:
+            # Programs go on writing after a loss of the disk. That does not restore a backup.
+            has_data = not _lacks_most(self._client, _first_keys(self._path))
         return state.is_precious(origin, readiness, has_data=has_data)
 
     def _has_data(self, model: Fields) -> bool:
@@ -133,15 +139,40 @@ class Export:
             state.record_origin(self._path, self._client, self._readiness)
 
 
+def _first_lines(path: str) -> list[Any]:
+    """Return the first lines of a file, with None for one that is not JSON. Raises OSError."""
+    with open(path, "rb") as file:
+        return [(parse_json(line) or [None])[0] for line in file.read(_HEAD_BYTES).splitlines()]
+
+
+def _first_keys(path: str) -> list[tuple[str, str]]:
+    """Return the model and the name of the first keys without a TTL in an export."""
+    keys, model = [], ""
+    with suppress(OSError):
+        for line in _first_lines(path):
+            if isinstance(line, dict):
+                model = str(line.get("model", model))
+                if "key" in line and "expires_ms" not in line:
+                    keys.append((model, str(line["key"])))
+    return keys[:_SAMPLE_KEYS]
+
+
+def _lacks_most(client: Client, keys: list[tuple[str, str]]) -> bool:
+    """Return True if the node neither holds most of these keys, nor remembers their deletion."""
+    known = 0
+    for model, key in keys:
+        with suppress(Refused, UsageError):  # there is no such map, or the key is not valid
+            known += bool(tally(client, model, escaped(key), deleted=True)[1])
+    return 2 * known < len(keys)
+
+
 def _origin(path: str, client: Client) -> state.Origin:
     """Return whose data a file has. An export names its node, even if it was copied."""
     try:
-        with open(path, "rb") as file:
-            head = file.read(_HEAD_BYTES)
+        lines = _first_lines(path)
     except OSError as error:
         is_unreadable = isinstance(error, PermissionError) and os.path.isfile(path)
         return state.Origin.UNKNOWN if is_unreadable else state.Origin.NOTHING
-    lines = [(parse_json(line) or [None])[0] for line in head.splitlines()]
     if all(map(_is_without_data, lines)):
         return state.Origin.NOTHING
     origin = state.read_origin(path, client)
