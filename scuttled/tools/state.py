@@ -133,8 +133,15 @@ def is_precious(origin: Origin, readiness: Readiness, *, has_data: bool) -> bool
 
 def read_origin(path: str, client: Client) -> Origin:
     """Return the origin that a file has recorded."""
-    origins = {_OF_CLUSTER: Origin.ELSEWHERE, _of_node(client): Origin.THIS_NODE}
-    return origins.get(_read_attribute(path), Origin.UNKNOWN)
+    value = _read_attribute(path)
+    if value == _of_node(client):
+        return Origin.THIS_NODE
+    if not value.startswith(b"1 "):
+        return Origin.UNKNOWN
+    # A node without a disk gets a new id at each start, so another id may have been its own.
+    if value != _OF_CLUSTER and not client.request("status")["data"]:
+        return Origin.UNKNOWN
+    return Origin.ELSEWHERE
 
 
 def record_origin(path: str, client: Client, readiness: Readiness) -> None:

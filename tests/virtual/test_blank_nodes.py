@@ -229,6 +229,27 @@ def test_the_backup_of_a_single_machine_stays_when_that_has_lost_its_data(fleet,
     assert "precious" in out.read_text()
 
 
+@REPLACING
+@pytest.mark.usefixtures("with_attributes")
+def test_a_good_file_stays_on_a_single_machine_with_a_new_disk(fleet, files, form):
+    a, words = fleet.daemon("a"), form.format(**files).split()
+    a.cli("set", "banned/a", "intruder")
+    a.cli(*words)
+    a.stop()
+    lose_disk(a)
+    assert "never had" in a.start().fails(75, *words)
+    assert "intruder" in files["out"].read_text()
+
+
+def test_a_single_node_without_a_disk_renders_again_after_a_restart(fleet, files):
+    a = fleet.daemon("a", args=["--memory"])
+    words = ["render", str(files["template"]), str(files["out"]), "--once"]
+    a.cli("set", "banned/a", "1")
+    a.cli(*words)
+    a.restart().cli(*words)
+    assert files["out"].read_text() == "deny;"
+
+
 @pytest.fixture(params=["export", "export --all-models"])
 def replaced(request, fleet, files):
     """A single machine with a new disk, and the command that has made its backup."""
