@@ -10,6 +10,7 @@ import pytest
 from scuttled.api.history import TICKS_PER_MS
 from scuttled.cli.commands import undo, writing
 from scuttled.cli.context import Invocation
+from scuttled.client.client import Client
 from scuttled.core.models.map import Map
 
 
@@ -182,6 +183,20 @@ def test_a_deletion_that_takes_two_milliseconds_is_one_moment_on_a_peer(fleet, t
     newest, _, oldest, _ = moments_of(b, 0, -1)
     assert newest != oldest
     assert planned(b, newest) == 4200
+
+
+def test_a_deletion_with_one_long_key_is_one_moment_on_a_peer(fleet, tmp_path, monkeypatch):
+    def request_later(client, op, request=Client.request, **fields):
+        fleet.time.sleep(0.01)
+        return request(client, op, **fields)
+
+    monkeypatch.setattr(Client, "request", request_later)
+    a, b = fleet.chain("a", "b")
+    load(a, tmp_path, 1200, "old")
+    a.cli("set", "k/" + "x" * 1000, "old")
+    fleet.time.sleep(5)
+    a.cli("del", "--prefix", "k/", "--yes", "--wait", "all")
+    assert planned(b, moments_of(b, 0)[0]) == 1201
 
 
 # --- deleting ---
