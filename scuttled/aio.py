@@ -19,19 +19,37 @@ import math
 import os
 import sys
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, suppress
 from functools import partial
+from itertools import chain, islice
 from socket import socket
 from threading import local
 from typing import TYPE_CHECKING, Any, Self, Unpack
 from weakref import WeakSet
 
-from scuttled.api.history import Pages, Replacement
+from scuttled.api.history import Pages, Replacement, ticks
 from scuttled.api.protocol import GREETING, Fields, Row
 from scuttled.api.rows import StreamPart
 from scuttled.api.services import Instance
-from scuttled.api.verbs import in_parts, instances, listed, loads, set_fields, unpacked, written
+from scuttled.api.verbs import (
+    as_one_change,
+    deletions,
+    instances,
+    listed,
+    loads,
+    set_fields,
+    unpacked,
+    written,
+)
 from scuttled.api.watching import KeyChange, KeyWatch, Reconnection
 from scuttled.client.client import TIMEOUT_S, paths_to_try
 from scuttled.client.connection import BACKLOG_PAUSE_S, Connection, connect, timed_out, unreachable
@@ -387,8 +405,17 @@ class Client:
 
     async def set_many(self, mapping: Mapping[str, object], *, model: str = "default") -> None:
         """Set many keys in batches. After an error, earlier batches remain written."""
-        for op, fields in loads(mapping, model):
-            written(await self.request(op, **fields))
+        await self._write_many(loads(mapping, model), model)
+
+    async def _write_many(self, requests: Iterator[tuple[str, Fields]], model: str) -> list[Fields]:
+        """Carry out writes as one change in the history, and return their answers."""
+        first = [*islice(requests, 2)]
+        requests = chain(first, requests)
+        if len(first) > 1:
+            with suppress(Refused, UsageError):  # the daemon keeps no history, or is too old
+                present = await self.request("history", model=model, limit=0)
+                requests = as_one_change(requests, ticks(present["rev"]))
+        return [written(await self.request(op, **fields)) for op, fields in requests]
 
     async def get(self, key: str, default: Any = None, *, model: str = "default") -> Any:
         """Return the value of a key in its original type, or `default` if it does not exist."""
@@ -403,8 +430,8 @@ class Client:
 
         Many keys are deleted in batches. After an error, earlier batches remain deleted.
         """
-        answers = [await self.request("del", model=model, keys=part) for part in in_parts(keys)]
-        return sum(written(answer)["count"] for answer in answers)
+        answers = await self._write_many(deletions(keys, model), model)
+        return sum(answer["count"] for answer in answers)
 
     async def keys(self, pattern: str = "", *, model: str = "default") -> list[str]:
         """Return the matching keys, sorted. `svc/` is a prefix, `db?/*` a glob, and "" all keys."""

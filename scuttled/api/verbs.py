@@ -141,6 +141,16 @@ def in_parts(keys: Sequence[str]) -> Iterator[Sequence[str]]:
         yield keys[start : start + _KEYS_PER_REQUEST]
 
 
+def deletions(keys: Sequence[str], model: str) -> Iterator[Request]:
+    """Yield `del` requests that delete all keys."""
+    return (("del", {"model": model, "keys": part}) for part in in_parts(keys))
+
+
+def as_one_change(requests: Iterable[Request], after: int) -> Iterator[Request]:
+    """Mark `load` or `del` requests as one change that begins after a timestamp."""
+    return ((op, {**fields, "began": after + 1}) for op, fields in requests)
+
+
 def listed(parts: Iterable[list[Row]]) -> list[tuple[str, Any]]:
     """Return keys and values of the stream `list`, sorted by key."""
     return [(row.key, unpacked(row.kind, row.value)) for row in latest(parts)]

@@ -20,6 +20,7 @@ import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
 from weakref import WeakSet
 
 from scuttled.api.limits import SOCKET_PATH_BYTES_MAX as SOCKET_PATH_BYTES_MAX
@@ -277,9 +278,23 @@ class Client:
 
         They are written in batches of some hundred. After an error, earlier batches remain written.
         """
+        self._write_many(verbs.loads(mapping, model), model)
+
+    def _write_many(self, requests: Iterator[tuple[str, Fields]], model: str) -> list[Fields]:
+        """Carry out writes as one change in the history, and return their answers."""
+        first = [*islice(requests, 2)]
+        requests = chain(first, requests)
         with self._locked_connection():
-            for answer in self.pipeline(verbs.loads(mapping, model), window=BATCHES):
-                verbs.written(answer)
+            if len(first) > 1:
+                try:
+                    present = self.request("history", model=model, limit=0)
+                except (Refused, UsageError):  # the daemon keeps no history, or is too old
+                    pass
+                else:
+                    from scuttled.api.history import ticks  # slow to import
+
+                    requests = verbs.as_one_change(requests, ticks(present["rev"]))
+            return [*map(verbs.written, self.pipeline(requests, window=BATCHES))]
 
     def get(self, key: str, default: "Any" = None, *, model: str = "default") -> "Any":
         """Return the value of a key in its original type, or `default` if it does not exist."""
@@ -294,10 +309,8 @@ class Client:
 
         Many keys are deleted in batches. After an error, earlier batches remain deleted.
         """
-        requests = (("del", {"model": model, "keys": part}) for part in verbs.in_parts(keys))
-        with self._locked_connection():
-            replies = self.pipeline(requests, window=BATCHES)
-            return sum(verbs.written(reply)["count"] for reply in replies)
+        answers = self._write_many(verbs.deletions(keys, model), model)
+        return sum(answer["count"] for answer in answers)
 
     def keys(self, pattern: str = "", *, model: str = "default") -> list[str]:
         """Return the matching keys, sorted. `svc/` is a prefix, `db?/*` a glob, and "" all keys."""

@@ -152,7 +152,7 @@ def planned(daemon, moment):
     return daemon.text("undo", "k/", "--to", moment, "--dry-run").count("\tset\told\n")
 
 
-@pytest.mark.parametrize("how", ["del", "del in parts", "import"])
+@pytest.mark.parametrize("how", ["del", "del in parts", "import", "set_many", "delete"])
 def test_a_bulk_is_one_moment_although_other_writes_come_between(
     fleet, daemon, tmp_path, monkeypatch, how
 ):
@@ -167,6 +167,12 @@ def test_a_bulk_is_one_moment_although_other_writes_come_between(
     fleet.time.sleep(5)
     if how == "import":
         load(daemon, tmp_path, 1200, "new")
+    elif how == "set_many":
+        with daemon.client() as client:
+            client.set_many(dict.fromkeys(client.keys("k/"), "new"))
+    elif how == "delete":
+        with daemon.client() as client:
+            client.delete(*client.keys("k/"))
     else:
         daemon.cli("del", "--prefix", "k/", "--yes")
     daemon.stop()

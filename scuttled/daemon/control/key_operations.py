@@ -205,8 +205,12 @@ def load(
     dry_run: bool = False,
     type: Annotated[str, one_of(MODELS)] = Map.data_type,
     changes: Sequence[Any] = (),
+    began: Annotated[int, between(0, TIMESTAMP_MAX)] = 0,
 ) -> Work:
-    """Write many keys of a map, or `changes` of another type. Return how many were written."""
+    """Write many keys of a map, or `changes` of another type. Return how many were written.
+
+    `began` is as for `del`.
+    """
     bulk = Bulk()
     bulk.load(
         context.node,
@@ -219,7 +223,7 @@ def load(
         type=type,
         changes=changes,
     )
-    answer = yield from bulk.steps(context, mode, dry_run=dry_run)
+    answer = yield from bulk.steps(context, mode, dry_run=dry_run, began=began)
     return answer._replace(ok=answer.ok["models"][model])
 
 
