@@ -23,6 +23,7 @@ class Marks(NamedTuple):
     timestamp: int  # of the moment, moved out of a bulk change
     gaps: Mapping[str, int]  # by the digest of a key: until when it had values that have no row
     linked_ms: Mapping[str, int]  # by the id of a peer: since when it is linked
+    bulk: range = range(0)  # the timestamps of the bulk change out of which the moment was moved
 
     def gap_end(self, key: str) -> int:
         """Return until when a key may have had values that have no row, or 0."""
@@ -49,7 +50,10 @@ def read_marks(client: Client, model: str, moment: Moment) -> Marks:
         at = max([at, *(last for _, last in bulks)])
     else:
         at = min([at, *(max(first - 1, 1) for first, last in bulks if at < last)])
-    return Marks(at, answer.get("gaps", {}), answer.get("linked_ms", {}))
+    bulk = range(0)
+    if at != moment.timestamp:
+        bulk = range(min(first for first, _ in bulks), max(last for _, last in bulks) + 1)
+    return Marks(at, answer.get("gaps", {}), answer.get("linked_ms", {}), bulk)
 
 
 def first_writes(

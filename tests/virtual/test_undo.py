@@ -7,7 +7,7 @@ from datetime import datetime
 
 import pytest
 
-from scuttled.api.history import TICKS_PER_MS
+from scuttled.api.history import TICKS_PER_MS, ticks
 from scuttled.cli.commands import undo, writing
 from scuttled.cli.context import Invocation
 from scuttled.client.client import Client
@@ -179,6 +179,20 @@ def test_a_bulk_is_one_moment_although_other_writes_come_between(
     moments = moments_of(daemon.start(), 0, 600, -1)
     assert [planned(daemon, moment) for moment in moments] == [1200] * 6
     assert len(daemon.json("history", "--since", moments[0])) == 1200
+
+
+def test_a_key_that_is_written_during_a_bulk_keeps_its_own_moments(fleet, daemon):
+    with daemon.client() as client:
+        client.set_many(dict.fromkeys(("k/1", "k/2", "busy"), "old"))
+        began = ticks(client.request("history", limit=0)["rev"]) + 1
+        client.request("del", keys=["k/1"], began=began)
+        for value in "123":
+            fleet.time.sleep(1)
+            client.set("busy", value)
+        client.request("del", keys=["k/2"], began=began)
+        from_2 = client.history("busy")[0]
+    daemon.cli("undo", "busy", "--to", str(from_2.time_ms), "--yes")
+    assert daemon.text("get", "busy") == "2"
 
 
 def test_a_deletion_that_takes_two_milliseconds_is_one_moment_on_a_peer(fleet, tmp_path):
