@@ -52,7 +52,7 @@ def test_hello_agrees_on_the_protocol_and_names_the_node(caller):
     assert caller.ok("hello", protocol=[1, 7], client="test") == {
         "protocol": 1, "node": node_id(1).hex(), "name": "n1", "version": __version__,
         "incarnation": (b"\x01" * 8).hex(), "cluster": "test", "namesakes": [],
-        "types": dict.fromkeys(DATA_TYPES, True),
+        "types": dict.fromkeys(DATA_TYPES, True), "standing": "alone",
     }  # fmt: skip
 
 
