@@ -368,10 +368,16 @@ class Sender:
         transfer = self._transfer
         transfer.sent_to = max(transfer.sent_to, self.cursor)
         transfer.carried = transfer.carried + size if has_backlog else 0
+        transfer.gives_way &= has_backlog
         transfer.carried_last = transfer.carried or transfer.carried_last
         is_narrow = has_backlog and self.flight.window.is_narrow
         self.left = log.count_between(self.cursor, stop) if is_narrow else 0
         return transfer.number
+
+    @property
+    def gives_way(self) -> bool:
+        """True while a neighbour of the peer gets the backlog first (see `transfers`)."""
+        return self._transfer is not None and self._transfer.gives_way
 
     @property
     def _sends_stubs(self) -> bool:
@@ -462,7 +468,7 @@ class Sender:
     def _needs_pieces(self, position: int, size: int) -> bool:
         """Return whether the update at that position, which exceeds a frame, is sent in pieces."""
         window = self.flight.window
-        if self._transfer is not None and self._transfer.gives_way:
+        if self.gives_way:
             is_large = size > TRICKLE_PIECES_BYTES_MIN
         else:
             is_large = not window.is_open and size > max(window.bytes, PIECES_BYTES_MIN)

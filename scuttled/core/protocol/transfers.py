@@ -133,7 +133,7 @@ class TransferTable:
         self._peers.clear()
 
     def forget(self, node_id: NodeId) -> None:
-        """Forget the transfers with a peer that leaves, so that no other one waits for them."""
+        """Forget the transfers with a peer that is gone for good, so that none waits for them."""
         self._peers.pop(node_id, None)
 
     def unfinished(self, node_id: NodeId) -> int:
@@ -160,7 +160,7 @@ class TransferTable:
         """
         transfers = self._peers.get(node_id)
         ours = transfers.outgoing.get(name) if transfers else None
-        if ours is None or not ours.site:
+        if ours is None:
             return False
         ours.gives_way = any(
             (other := rival.outgoing.get(name)) is not None

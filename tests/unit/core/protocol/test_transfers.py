@@ -103,10 +103,11 @@ def test_a_neighbour_takes_over_a_snapshot_when_the_first_link_ends():
     assert site.run(LEAD_S + 30, until=site.is_agreed)
 
 
-def test_a_neighbour_takes_over_at_once_from_one_that_leaves():
+@pytest.mark.parametrize("end", [0, 1], ids=["is parted", "leaves"])
+def test_a_neighbour_takes_over_at_once_from_one_that_is_gone(end):
     site = uploading(Site(2))
     site.run(10)
-    max(site.lines, key=lambda line: line.links[0].bytes_out).links[1].close(Code.LEAVING, "stops")
+    max(site.lines, key=lambda line: line.links[0].bytes_out).links[end].close(Code.LEAVING, "bye")
     site.run(2)
     site.up = 0
     site.run(10)
@@ -123,6 +124,21 @@ def test_transfers_that_give_way_take_next_to_nothing_of_the_line():
     site.run(30)
     after = sorted(line.links[0].bytes_out for line in site.lines)
     assert sum(after[:2]) - sum(before[:2]) < 10_000
+
+
+def test_a_peer_does_not_lag_because_its_transfer_gives_way():
+    site = uploading(Site(2, 8000))
+    site.run(50)
+    assert max(line.links[0].exchange.lag_s(site.now) for line in site.lines) < 10
+
+
+def test_a_transfer_no_longer_gives_way_when_its_peer_has_lost_its_neighbours():
+    site = uploading(Site(2, 8000))
+    site.run(20)
+    site.lan.pop().hang_up()
+    site.run(15)
+    senders = [line.links[0].exchange.sessions["default"].sender for line in site.lines]
+    assert not any(sender.gives_way for sender in senders)
 
 
 def test_receivers_that_are_not_linked_get_a_snapshot_side_by_side():
