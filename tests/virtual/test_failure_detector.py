@@ -232,7 +232,7 @@ def test_a_link_that_loses_large_packets_is_a_problem_at_both_ends_until_they_pa
 def test_links_that_are_reset_before_an_update_arrives_do_not_blame_the_mtu(fleet, end):
     a, b = line(fleet, "a", "b")
     fleet.network.route(a.address, b.address).bytes_per_s = 200
-    a.set_many({"large": random.Random(1).randbytes(7000).hex()})
+    a.set_many({"large": random.Random(1).randbytes(7000)})  # too small to be sent in pieces
 
     async def cut():
         fleet.network.cut_all(b.address)
