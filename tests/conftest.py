@@ -42,6 +42,7 @@ sys.setrecursionlimit(RECURSION_LIMIT)
 # the tests start would inherit that. A signal with a handler is back at its default in them.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)  # that shell ignores it, too
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda number, frame: None)
 
