@@ -23,7 +23,7 @@ class Marks(NamedTuple):
     timestamp: int  # of the moment, moved out of a bulk change
     gaps: Mapping[str, int]  # by the digest of a key: until when it had values that have no row
     linked_ms: Mapping[str, int]  # by the id of a peer: since when it is linked
-    bulk: range = range(0)  # the timestamps of the bulk change out of which the moment was moved
+    bulk: range = range(0)  # the timestamps of the bulk change that contained the moment
 
     def gap_end(self, key: str) -> int:
         """Return until when a key may have had values that have no row, or 0."""

@@ -103,7 +103,7 @@ RUNNERS = {
         "status",
     ),
 }
-# A step in the foreground, without the environment, in a group of its own, and an orphan.
+# A step in the foreground, without the environment, in a separate group, and an orphan.
 STEPS = """
     cd "$(dirname "$0")"
     step='echo $$ >> steps; exec sleep 600'

@@ -348,7 +348,7 @@ def _start_hint(layout: Layout, *, user: bool) -> str:
 
 
 def _remove(invocation: Invocation, layout: Layout, *, user: bool, is_live: bool) -> None:
-    """Stop and disable the units, and remove the files that nobody has changed."""
+    """Stop and disable the units, and remove the unchanged files."""
     ledger, systemctl = layout.package_data / LEDGER, _systemctl(user=user)
     paths = [path for path in installed_paths(ledger, layout.roots) if path.exists()]
     units = [path.name.replace("@.", "@*.") for path in paths if path.parent == layout.units]

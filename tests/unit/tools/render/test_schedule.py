@@ -48,7 +48,7 @@ def started(*, has_state=True):
     return schedule
 
 
-# What happens, as (time, method, arguments...); then the phase, and the next step with its time.
+# The events, as (time, method, arguments...); then the phase, and the next step with its time.
 NEXT_STEPS = {
     "a written file waits for a change": ([(0, "written")], Phase.WRITTEN, None, math.inf),
     "a change settles": ([(0, "written"), (5, "changed")], Phase.WRITTEN, Step.RENDER, 6),
